@@ -93,7 +93,7 @@ class Kind(enum.StrEnum):
     ACCOUNT = "account"
     #: A function that a call has registered with ``multiprocessing.util.Finalize``, for the exit of its process.
     FINALIZER = "finalizer"
-    #: A shared path whose extended attributes a call has used, or a shared directory whose mode or times it has.
+    #: A shared path of which a call has used or set an attribute that does not travel, such as ``st_ctime``.
     ATTRIBUTES = "attributes"
     #: The name of a file or a directory that ``tempfile`` has created during this task, and that is gone again.
     REMOVED = "removed"
@@ -119,6 +119,8 @@ class Kind(enum.StrEnum):
     BYTECODE = "bytecode"
     #: A temporary file that a call has not removed.
     LEFTOVER = "leftover"
+    #: A directory of a snapshot whose mode a call may have copied.
+    COPIED = "copied"
 
 
 #: A kind and a name. Later releases may add kinds.

@@ -20,6 +20,7 @@ from typing import IO, Annotated, Final, NamedTuple
 import msgspec
 
 from swarm.errors import MalformedInput
+from swarm.process.reading import open_keeping_locks
 
 __all__: list[str] = []
 
@@ -34,6 +35,8 @@ TAIL_BYTES: Final = 4096
 #: From this size on, a file's content has leaves of its own, which are the same in every archive. A worker therefore
 #: has those of the files that it has returned. For smaller files, the further blocks would cost more than they save.
 _MIN_SEPARATE_BYTES: Final = PIECE_BYTES // 2
+#: A snapshot's headers have only this many fields, so that its CID is the same in every release.
+_SNAPSHOT_FIELDS: Final = 11
 _LENGTH_BYTES: Final = 4
 _MAX_HEADER_BYTES: Final = 8192
 #: With the worker's own directory, a path must stay below Linux's limit of 4,096 bytes.
@@ -60,6 +63,16 @@ class Action(enum.IntEnum):
     SEEN = 6
 
 
+class Basis(enum.IntEnum):
+    """What a call knew about a file that it has deleted or replaced. See ``swarm.functions.evidence``."""
+
+    KNOWN = 0
+    #: It has not read the file, and its arguments do not name it.
+    UNREAD = 1
+    #: It seems to have chosen the file by a status that differs on its worker.
+    GUESSED = 2
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The header of a file or a change. The fields after ``modified_ns`` are for a call's changes."""
 
@@ -80,6 +93,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     is_certain: bool = False
     #: Whether the call has left outputs on the worker. Version 0.4.0 does not say, nor does a call that only adds.
     has_unshared: bool | None = None
+    basis: Basis = Basis.KNOWN
+    #: The mode is not just the default for a new file, which the caller's umask and ACLs decide.
+    is_mode_chosen: bool = False
+    #: The number of later modification times among the call's changes.
+    age: Annotated[int, msgspec.Meta(ge=0, le=MAX_CHANGES)] = 0
 
     @property
     def path(self) -> str:
@@ -93,7 +111,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
         return self.action is Action.DELETE
 
     def encode(self) -> bytes:
-        header = msgspec.msgpack.encode(self)
+        fields = msgspec.structs.astuple(self)
+        header = msgspec.msgpack.encode(fields if any(fields[_SNAPSHOT_FIELDS:]) else fields[:_SNAPSHOT_FIELDS])
         return len(header).to_bytes(_LENGTH_BYTES) + header
 
 
@@ -215,7 +234,7 @@ def write_file(stored: Stored, path: str, *, is_new: bool = False) -> None:
 
 def read_file(path: str, offset: int, size_bytes: int) -> Iterator[bytes]:
     """Yield a range of a file in pieces, or raise ``OSError``."""
-    with open(path, "rb") as file:
+    with open_keeping_locks(path) as file:
         yield from _read_range(file, offset, size_bytes)
 
 

@@ -34,6 +34,14 @@ class Need(enum.IntEnum):
     MEMBERS = 2
 
 
+class Opening(enum.IntFlag):
+    """The purposes for which a call has opened a path, whether or not it has changed anything."""
+
+    READ = 1
+    APPEND = 2
+    WRITE = 4
+
+
 class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     """A version of one of the caller's paths. The mode of a missing path is 0."""
 
@@ -43,7 +51,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     modified_ns: int = 0
     changed_ns: int = 0
     inode: int = 0
-    #: The file is so new that it could change again without getting other times.
+    #: The file could change again without getting other times, because it is very new, or is mapped for writing.
     is_recent: bool = False
     #: Why its content or its members stay on the caller.
     refusal: str = ""
@@ -95,6 +103,7 @@ class Seen(msgspec.Struct, frozen=True):
 
     task: Versions
     calls: dict[int, Versions]
+    opened: dict[int, dict[bytes, Opening]] = {}
 
 
 class Query(msgspec.Struct, frozen=True, tag=True):

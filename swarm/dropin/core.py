@@ -17,6 +17,7 @@ import attrs
 from swarm.dropin.calls import Call, Receiver, Series
 from swarm.dropin.counts import POOLS
 from swarm.dropin.demand import DEMAND
+from swarm.dropin.files.kept import remove_expired
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.own import Chunk
 from swarm.dropin.lanes.base import Lane
@@ -40,6 +41,7 @@ from swarm.dropin.scheduler import Scheduler
 from swarm.dropin.shortcut import Shortcut
 from swarm.errors import ConfigurationError
 from swarm.pool.processes import PROCESSES_VARIABLE, Processes, close_in_process
+from swarm.process.platform import read_umask
 
 if TYPE_CHECKING:
     from swarm.dropin.sending.sender import Sender
@@ -108,11 +110,12 @@ class Core:
         layout = build_layout(options.files, options.read, lists_empty=not placement.starts_here)
         router = Router(placement, is_ordered=processes.max_workers == 1)
         self._pool: Final = PoolSettings(
-            _omit_display_lock(processes), options, placement, layout, self._recorder, router
+            _omit_display_lock(processes), options, placement, layout, self._recorder, router, read_umask()
         )
         self._verdict: PoolVerdict | None = None
         if options.places and LAUNCH.installation is None:  # swarm python ends with a verdict of its own
             self._verdict = PoolVerdict(open_hub(options).list_hosts, router)
+        remove_expired()
         self._program = self._read_globals()
         self.own: Final = OwnLane(
             processes, _choose_size(processes, size), self._recorder, self._program, is_pool=is_pool

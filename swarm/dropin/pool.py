@@ -16,7 +16,7 @@ __all__: list[str] = []
 
 
 class PoolSettings(NamedTuple):
-    """A pool's arguments, and its ``layout`` as it was when the pool was created."""
+    """A pool's arguments, and its ``layout`` and ``umask`` as they were when the pool was created."""
 
     processes: Processes
     options: Options
@@ -24,6 +24,7 @@ class PoolSettings(NamedTuple):
     layout: Layout
     recorder: Recorder
     router: Router
+    umask: int | None = None
 
     @property
     def initializer_name(self) -> str:

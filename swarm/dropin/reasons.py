@@ -353,7 +353,29 @@ REPEATED_CHANGE: Final = Obstacle(
     spoils_others=True,
 )
 REPLACED_OPEN_FILE: Final = Obstacle(
-    "files", "a call replaces a file that the program has open:\n  {}", "Open it after the call has finished."
+    "files", "a call replaces a file that a process here has open:\n  {}", "Open it after the call has finished."
+)
+FILE_IN_USE: Final = Obstacle(
+    "in use",
+    "it uses a file that a process here has locked, or has open for writing:\n  {}",
+    "Close that file before submitting the call. If it is only read, open it read-only everywhere.",
+)
+UNREAD_FILE: Final = Obstacle(
+    "unread",
+    "it deletes or replaces a file that it has not read, and that its arguments do not name:\n  {}",
+    "Pass that path as an argument, or delete the file in the program.",
+)
+GUESSED_FILE: Final = Obstacle(
+    UNREAD_FILE.kind,
+    "it seems to choose a file to delete or replace by times that differ on workers:\n  {}",
+    "Choose the file in the program.",
+)
+LINKED_FILE: Final = Obstacle("files", "it uses a file with several hard links, which are copies on workers:\n  {}")
+WIDENED_MODE: Final = Obstacle(
+    "files", "it gives others access to a file, which its worker may not do:\n  {}", "Set the mode in the program."
+)
+COPIED_PRIVATE: Final = Obstacle(
+    Kind.COPIED, "it copies a private directory, whose mode its worker lacks:\n  {}", "Copy it in the program."
 )
 CHANGED_FILE: Final = Obstacle(
     "conflict",

@@ -67,7 +67,7 @@ _REPEATED_KINDS: Final = frozenset(
     | {Kind.HOST_OUTPUT, Kind.HOST_PATH, Kind.LISTENER, Kind.UNOBSERVED}
     | {Kind.REFUSED, Kind.UNFETCHED}
 )
-_ACCESSORS: Final = frozenset({"chmod", "getctime", "getmtime", "lstat", "stat"})
+_ACCESSORS: Final = frozenset({"chmod", "getatime", "getctime", "getmtime", "lstat", "stat"})
 _EMPTY_REPORT: Final = EnvironmentReport(OWN_PYTHON)
 
 #: The variables that the caller has withheld, and whether every lookup of each matters. For one that no release has

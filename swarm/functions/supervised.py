@@ -7,11 +7,14 @@ import functools
 import gc
 import importlib.metadata
 import inspect
+import itertools
 import linecache
+import multiprocessing
 import os
 import posix
 import stat
 import tempfile
+import threading
 from collections.abc import Callable, Collection, Iterator
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
@@ -21,6 +24,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, Clearance, EnvironmentReport, Kind, Supervision
+from swarm.functions.evidence import Evidence
 from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
@@ -28,6 +32,7 @@ from swarm.functions.in_place import InPlace, refuse_import
 from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.functions.supervisor.client import Supervisor
 from swarm.functions.supervisor.memory import Role
+from swarm.functions.supervisor.server import CallRecord
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.view import View
 from swarm.functions.wrappers import Announcer, Wrapper, get_package, hide_frame, is_library, iter_frames
@@ -45,8 +50,14 @@ _CODE_SEARCHES: Final = (
 )
 #: The kernel returns a whole status, so only Python knows whether a call depends on these.
 _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns")
+#: A worker's copy of a file has other values for these.
+_LACKING_FIELDS: Final = ("st_atime", "st_atime_ns", "st_ctime", "st_ctime_ns", "st_nlink")
+_FIELDS_BY_INDEX: Final = {stat.ST_ATIME: "st_atime", stat.ST_CTIME: "st_ctime", stat.ST_MTIME: "st_mtime"}
+_CREATING: Final = frozenset({Operation.CREATE, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: The number of each kind of optional observation in a report.
 _OPTIONAL_KINDS: Final = {Kind.REMOVED: 100, Kind.CACHE: 10}
+#: The number of a call's copied directories that a report names.
+_MAX_COPIED: Final = 50
 #: No group has this many calls.
 _ALL_CALLS: Final = 2**31
 
@@ -67,8 +78,11 @@ class SupervisedObserver(Reporter):
         #: The index of the call to which new observations belong, and that of each earlier one in this task.
         self._call = 0
         self._first_calls: Final[dict[tuple[Kind, str], int]] = {}
-        #: The inodes whose times the call has used, and those of the directories whose status its own code has.
+        #: The inodes whose times the call has used, and those of the directories whose mode its own code has.
         self._timed: Final[set[int]] = set()
+        self._with_mode: Final[set[int]] = set()
+        #: Those whose lacking fields its own code has used, and those whose a library has.
+        self._misread: Final[set[int]] = set()
         self._examined: Final[set[int]] = set()
 
     @property
@@ -84,8 +98,7 @@ class SupervisedObserver(Reporter):
         self._supervisor = Supervisor(self._surroundings)
         self._is_started = True
         if isinstance(self._view, FetchingView):
-            state = self._supervisor.state
-            self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared, lambda: state.has_written)
+            self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared, self._supervisor.state)
             self._watch_blocks()
         for owner, name in _CODE_SEARCHES:
             self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
@@ -95,8 +108,9 @@ class SupervisedObserver(Reporter):
         if self._view is not None and self._view.layout.shared:
             os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
         if self._in_place is not None or (self._view is not None and self._view.layout.shared):
-            for field in _STATUS_FIELDS:
+            for field in {*_STATUS_FIELDS, *_LACKING_FIELDS}:
                 self._watch_field(field)
+            self._watch_indexes()
 
     def set_listener(self, listener: Callable[[Operation, str], object]) -> bool:
         self._supervisor.set_listener(listener)
@@ -144,10 +158,15 @@ class SupervisedObserver(Reporter):
     def watch_call(self, recorder: FileRecorder | None) -> Iterator[None]:
         self._share_temporary()
         self._supervisor.begin_call()
+        earlier = _list_unjoined() if self._view is not None and self._view.is_in_call else None
         try:
             with self.watch_loading():
                 yield
         finally:
+            if earlier is not None and self._supervisor.state.has_forked:
+                self._supervisor.end_jobs()
+                if _list_unjoined() - earlier:
+                    self._add(Kind.UNOBSERVED, "it did not join a thread or a process that it started")
             self._deliver(recorder)
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
@@ -193,11 +212,11 @@ class SupervisedObserver(Reporter):
                 self._add(kind, name)
             if kind is Kind.MODULE:
                 self._remember(kind, name)
-        while self._view is not None and self._view.relocated:
+        while self._view is not None and self._view.findings:
             self._call = 0
-            name = self._view.relocated.pop()
-            self._seen.discard((Kind.RELOCATED, name))  # it concerns each task that does so, and no others
-            self._add(Kind.RELOCATED, name)
+            finding = self._view.findings.pop()
+            self._seen.discard(finding)  # it concerns each task that does so, and no others
+            self._add(*finding)
         optional = []
         for kind, limit in _OPTIONAL_KINDS.items():
             optional += [encode_observation(kind, one.name) for one in findings if one.kind is kind][-limit:]
@@ -266,13 +285,32 @@ class SupervisedObserver(Reporter):
         field = getattr(os.stat_result, name)
 
         def get_value(status: os.stat_result) -> Any:
-            if name != "st_mode" and self._supervisor.is_recording and find_inquirer().f_code.co_name != "path_stats":
-                self._timed.add(status.st_ino)
-            if stat.S_ISDIR(status[stat.ST_MODE]) and self._is_own(find_inquirer()):
-                self._examined.add(status.st_ino)
+            self._note_field(name, status)
             return field.__get__(status)
 
         setattr(os.stat_result, name, property(get_value))
+
+    def _watch_indexes(self) -> None:
+        def get_item(status: os.stat_result, index: Any) -> Any:
+            if type(index) is int and (name := _FIELDS_BY_INDEX.get(index % len(status))):
+                self._note_field(name, status)
+            return tuple.__getitem__(status, index)
+
+        os.stat_result.__getitem__ = get_item  # type: ignore[assignment, method-assign]
+
+    def _note_field(self, name: str, status: os.stat_result) -> None:
+        is_directory = stat.S_ISDIR(status[stat.ST_MODE])
+        if name == "st_mode":
+            if is_directory and self._is_own(find_inquirer()):
+                self._with_mode.add(status.st_ino)
+            return
+        if not self._supervisor.is_recording or (inquirer := find_inquirer()).f_code.co_name == "path_stats":
+            return
+        if name in _STATUS_FIELDS:
+            self._timed.add(status.st_ino)
+        if self._view is not None and (is_directory or name in _LACKING_FIELDS):
+            inodes = self._misread if self._is_own(inquirer) else self._examined
+            inodes.add(status.st_ino)
 
     def _deliver(self, recorder: FileRecorder | None) -> None:
         """Pass the shared paths that have been used to their recorder."""
@@ -281,22 +319,55 @@ class SupervisedObserver(Reporter):
             recorder = view.recorder
         elif self._in_place is None:
             return
-        uses, programs = self._supervisor.take_uses()
+        record = self._supervisor.end_call()
+        uses = record.uses
         timed = _take_paths(self._timed, uses.operations)
         if recorder is not None:
             recorder.note_versions(uses.versions)
-            recorder.note_supervised(uses.operations, programs, timed)
+            recorder.note_supervised(uses.operations, record.programs, timed)
             if not uses.is_complete:
                 recorder.give_up()
         if view is None:
             return
-        directories = _take_paths(self._examined, uses.operations)
-        directories.update(path for operation, path in uses.operations if operation is Operation.SET_STATUS)
-        if self._is_in_call():
-            for path in filter(view.has_directory, directories):
-                self._add(Kind.ATTRIBUTES, self._shorten(path))
+        self._review_statuses(view, record)
+        view.fault = view.fault or record.fault
         if uses.stray is not None:
             view.stray.refuse(uses.stray)
+
+    def _review_statuses(self, view: View, record: CallRecord) -> None:
+        """Report what a call has used of the statuses that its copies lack."""
+        operations = record.uses.operations
+        statuses = record.statuses
+        misread = statuses.misread | _take_paths(self._misread, operations)
+        examined = statuses.examined | _take_paths(self._examined, operations)
+        if misread:
+            created = {path for operation, path in operations if operation in _CREATING}
+            misread = {
+                one for one in misread if view.has_original(one) or (one not in created and os.path.lexists(one))
+            }
+        view.evidence = Evidence(operations, misread, examined)
+        view.with_mode = statuses.with_mode
+        directories = _take_paths(self._with_mode, operations)
+        directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
+        if self._is_in_call():
+            for path in (*sorted(misread)[:1], *filter(view.has_directory, directories)):
+                self._add(Kind.ATTRIBUTES, self._shorten(path))
+            self._note_copied_directories(view, record)
+
+    def _note_copied_directories(self, view: View, record: CallRecord) -> None:
+        """Name the directories whose modes a call may have copied. A snapshot lacks those."""
+        if view.is_fetching or not ("cp" in record.programs or any(map(os.path.isdir, view.with_mode))):
+            return
+        listed = (path for operation, path in record.uses.operations if operation is Operation.LIST)
+        for path in itertools.islice(filter(view.has_directory, listed), _MAX_COPIED):
+            self._add(Kind.COPIED, self._shorten(path))
+
+
+def _list_unjoined() -> set[object]:
+    """Return the threads and processes for which a standard pool's process would wait, apart from nested pools'."""
+    threads = (one for one in threading.enumerate() if type(one) is threading.Thread and one.name.startswith("Thread-"))
+    processes = (one for one in multiprocessing.active_children() if type(one) is multiprocessing.Process)
+    return {one for one in threads if not one.daemon} | {one for one in processes if not one.daemon}
 
 
 def _iter_managed_temporary() -> Iterator[str]:

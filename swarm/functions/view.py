@@ -13,7 +13,6 @@ import io
 import os
 import pickle
 import posix  # the observer has wrapped the functions of os
-import shutil
 import stat
 import sys
 import tempfile
@@ -25,10 +24,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from swarm.content.environment import Kind
 from swarm.content.file_archive import (
     MAX_CHANGES,
     TAIL_BYTES,
     Action,
+    Basis,
     Entry,
     Stored,
     digest_pieces,
@@ -39,18 +40,22 @@ from swarm.content.file_archive import (
     write_file,
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
+from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list
+from swarm.functions.evidence import Evidence
 from swarm.functions.file_events import UNOBSERVED, decode_flags
 from swarm.functions.inputs import Arguments
 from swarm.functions.sandbox_recorder import Access, SandboxRecorder
 from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
+from swarm.process.retention import delete_tree
 
 __all__: list[str] = []
 
 #: The upper layer is listed after every call, so a process is replaced once that has so many entries.
 _MAX_UPPER_ENTRIES: Final = 1500
 _MAX_REPORTED: Final = 100
+_DEFAULT_UMASK: Final = 0o022
 #: The clock for files lags behind the precise one.
 _TICK_NS: Final = 20_000_000
 
@@ -67,7 +72,11 @@ class View:
 
     Attributes:
         recorder: Records what calls do with the shared files.
-        relocated: The kinds of outputs that name the prefix, which means nothing on the caller's machine.
+        findings: What the outputs have that does not reach the caller, or means nothing there.
+        evidence: What the supervisor has seen of the last call.
+        with_mode: The paths whose modes that has set.
+        fault: The host's own trouble, after which the process runs no further call. See ``swarm.functions.supervisor``.
+        is_in_call: The changes of a call are being recorded, and not those of an initializer.
         is_importing: The program's modules are being imported.
         is_program_running: The program's code is running, and not this class, which reads files too.
         on_first_import: Called once, when those have been imported, and before any call.
@@ -80,7 +89,12 @@ class View:
         self.layout: Final = layout.relocate(prefix)
         self.prefix: Final = prefix
         self._layers: Final = [os.path.realpath(prefix + layer) for layer in self._lower_layers]
-        self.relocated: Final[set[str]] = set()
+        self.findings: Final[set[tuple[Kind, str]]] = set()
+        self.evidence: Evidence | None = None
+        self.with_mode: Collection[str] = ()
+        self.fault: str | None = None
+        self.is_in_call = False
+        self._callers_umask: int | None = None
         self.is_importing = False
         self.on_first_import: Callable[[], None] | None = None
         #: The directory below which everything appears that this process writes.
@@ -105,7 +119,8 @@ class View:
 
     @property
     def is_crowded(self) -> bool:
-        return bool(self._upper) and len(self._stamps) > _MAX_UPPER_ENTRIES
+        """True if the process must be replaced. After a fault, it may have files that nothing has recorded."""
+        return self.fault is not None or (bool(self._upper) and len(self._stamps) > _MAX_UPPER_ENTRIES)
 
     def install_hooks(self) -> None:
         """Observe Python's functions, in a process that is not supervised."""
@@ -116,6 +131,12 @@ class View:
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         """Note when a task's calls were submitted, and their pickled arguments. Only fetching needs those."""
+
+    def adopt_umask(self, umask: int | None) -> None:
+        """Use the program's umask. An initializer or a call may set another afterwards."""
+        if umask is not None and umask != self._callers_umask:
+            self._callers_umask = umask
+            os.umask(umask)
 
     def update(self, updates: Sequence[bytes | Path]) -> None:
         """Show the snapshot with these updates."""
@@ -173,6 +194,7 @@ class View:
         self.recorder.begin_call(index)
         self._unshared.begin_call()
         self.stray.error = None
+        self.is_in_call = index is not None
         self.is_program_running = True
         try:
             yield
@@ -180,15 +202,20 @@ class View:
             traceback.clear_frames(exc.__traceback__)  # this closes the files that the call has left open
             raise
         finally:
-            self.is_program_running = False
+            self.is_program_running = self.is_in_call = False
             with self._pause() as paths:
                 paths.update(self._find_touched())
                 self.recorder.end_call(None if index is None else arguments, paths, self._find_original)
                 if self.stray.error is not None:
                     self._restore(paths)
                     raise self.stray.error
+                if self.fault is not None:
+                    with contextlib.suppress(OSError):  # the disk may still be full
+                        self._restore(paths)
+                    # Callers of every release repeat a call that raises this, if it can move.
+                    raise ConfigurationError(f"the call's result and files were discarded, because {self.fault}")
                 if paths:
-                    self._finish_call(paths, index, started_ns)
+                    self._finish_call(paths, index, started_ns, arguments)
 
     def copy_result(self, value: object) -> object:
         data = pickle.dumps(value)
@@ -198,7 +225,7 @@ class View:
     def _check_prefix(self, kind: str, pieces: Iterable[bytes]) -> None:
         """Look for the random name in the prefix. A pickled path has its parts separately."""
         if self.prefix and any(os.fsencode(Path(self.prefix).parent.name) in piece for piece in pieces):
-            self.relocated.add(kind)
+            self.findings.add((Kind.RELOCATED, kind))
 
     def take_changes(self) -> bytes | None:
         """Return the path of an archive with the changes since the last call of this method, if there are any."""
@@ -206,6 +233,9 @@ class View:
             return None
         self._has_changes = False
         return os.fsencode(self._changes_file)
+
+    def has_original(self, path: str) -> bool:
+        return self._find_original(path) is not None
 
     def has_directory(self, file: Any) -> bool:
         """Return whether a path is one of the caller's directories, and not one that a call has created."""
@@ -227,9 +257,10 @@ class View:
         """Return the caller's form of a path."""
         return os.fsencode(path.removeprefix(self.prefix))
 
-    def _finish_call(self, paths: set[str], index: int | None, started_ns: int) -> None:
+    def _finish_call(self, paths: set[str], index: int | None, started_ns: int, arguments: Arguments) -> None:
         try:
             changes = [change for path in sorted(paths) for change in self._describe(path)]
+            changes = self._annotate(changes, arguments)
             self._check_prefix("file", (piece for one in changes if one.entry.size_bytes for piece in one.read()))
             self._save(self._check_outputs(changes), 0 if index is None else index + 1, started_ns)
         except BaseException:
@@ -239,7 +270,42 @@ class View:
             self._keep({change.entry.path for change in changes})
             self._stamps = self._list_upper()
         else:
-            self._undo(change.entry for change in changes)
+            self._undo([change.entry for change in changes])
+
+    def _annotate(self, changes: Sequence[Stored], arguments: Arguments) -> list[Stored]:
+        """Add what the caller needs in order to judge some changes, and to give them their modes and times."""
+        named = {self.layout.resolve(os.path.join(self.layout.directory, text)) for text in arguments.texts}
+        times = sorted({change.entry.modified_ns for change in changes}, reverse=True)
+        ages = {modified_ns: min(age, MAX_CHANGES) for age, modified_ns in enumerate(times)}
+        # Otherwise, the caller would take the mode from a file that seems to have been moved.
+        may_move = self.is_fetching and any(change.entry.is_removal for change in changes)
+        annotated = []
+        for change in changes:
+            entry = change.entry
+            basis = Basis.KNOWN if self.evidence is None else self.evidence.judge(entry, named)
+            entry = replace(
+                entry, basis=basis, is_mode_chosen=may_move or self._is_mode_chosen(entry), age=ages[entry.modified_ns]
+            )
+            annotated.append(change._replace(entry=entry))
+        return annotated
+
+    def _is_mode_chosen(self, entry: Entry) -> bool:
+        umask = _DEFAULT_UMASK if self._callers_umask is None else self._callers_umask
+        default = (0o777 if entry.action is Action.DIRECTORY else 0o666) & ~umask
+        if entry.mode != default or entry.path in self.with_mode:
+            return True
+        return self.is_fetching and entry.old_digest is not None
+
+    def _check_status(self, new: Stored, old: Stored | None) -> None:
+        """Report what no entry can say: a hard link, a special bit, or another mode of an existing directory."""
+        status = posix.lstat(new.entry.path, dir_fd=UNOBSERVED)
+        is_lost = new.entry.path in self.with_mode and bool(stat.S_IMODE(status.st_mode) & ~0o777)
+        if new.entry.action is Action.FILE:
+            is_lost |= status.st_nlink > 1 and old is None
+        elif self.is_fetching and old is not None and old.entry.action is Action.DIRECTORY:
+            is_lost |= bool((status.st_mode ^ posix.lstat(str(old.source), dir_fd=UNOBSERVED).st_mode) & 0o077)
+        if is_lost:
+            self.findings.add((Kind.ATTRIBUTES, new.entry.path.removeprefix(self.prefix)))
 
     def _check_outputs(self, changes: Sequence[Stored]) -> Sequence[Stored]:
         """Say in a call's changes whether it has left outputs here, because its removals must then not be applied."""
@@ -279,7 +345,7 @@ class View:
         ):
             with contextlib.suppress(OSError):  # it is within a read-only directory
                 os.makedirs(directory, exist_ok=True)
-        os.umask(0o022)
+        os.umask(_DEFAULT_UMASK)
         os.environ["HOME"] = self.layout.home
         os.chdir(self.layout.directory)
 
@@ -340,11 +406,14 @@ class View:
             digest = digest_pieces(old.read()) if old.entry.action is Action.FILE else None
             yield Stored(Entry(old.entry.raw_path, Action.DELETE, old_digest=digest), path)
             old = None
-        if new is not None and new.entry.action is Action.FILE:
+        if new is None:
+            return
+        self._check_status(new, old)
+        if new.entry.action is Action.FILE:
             yield from filter(None, [_describe_file(old, new, access)])
-        elif new is not None and new.entry.action is Action.DIRECTORY and old is None:
+        elif new.entry.action is Action.DIRECTORY and old is None:
             yield new._replace(entry=replace(new.entry, mode=posix.lstat(path).st_mode & 0o777))
-        elif new is not None and (old is None or old.entry != new.entry):
+        elif old is None or old.entry != new.entry:
             yield new
 
     def _save(self, changes: Sequence[Stored], call: int, started_ns: int) -> None:
@@ -372,7 +441,7 @@ class View:
         self._initialized = _read_update(Path(archive.name))
         self._overrides.update((stored.entry.path, stored) for stored in self._initialized)
 
-    def _undo(self, changes: Iterable[Entry]) -> None:
+    def _undo(self, changes: Sequence[Entry]) -> None:
         others = set()
         for entry in changes:
             old = self._find_original(entry.path)
@@ -448,7 +517,7 @@ def _replace(path: str, present: Stored | None, wanted: Stored | None) -> None:
         os.chmod(path, 0o755)  # noqa: S103 -- no other user sees this file system
     if present is not None and (wanted is None or wanted.entry.action is not present.entry.action):
         if present.entry.action is Action.DIRECTORY:
-            shutil.rmtree(path)
+            delete_tree(Path(path))
         else:
             os.unlink(path)
     elif present is not None and present.entry.action is Action.FILE and posix.lstat(path).st_nlink > 1:

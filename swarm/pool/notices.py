@@ -47,7 +47,7 @@ _TEXTS: Final = {
     ),
     Kind.ACCOUNT: ("looked up a user or a group of this machine", "Look that up first, and pass it as an argument."),
     Kind.ATTRIBUTES: (
-        "used extended attributes, or a directory's mode or times, which workers lack",
+        "used attributes that do not travel, such as st_ctime, hard links, or a directory's mode or times",
         "Read or set them in the program instead.",
     ),
     Kind.FINALIZER: (

@@ -9,6 +9,7 @@ import io
 import os
 import stat
 import sys
+from collections.abc import Container
 from typing import Final, NamedTuple
 
 from swarm.process.platform import find_descriptor_path, list_shared_mappings
@@ -34,6 +35,17 @@ def stamp_open_files() -> object:
     list_directory, read_status = _ORIGINALS
     count = read_status("/dev/fd").st_size or len(list_directory("/dev/fd"))  # the former needs Linux 6.2
     return count, list_shared_mappings()
+
+
+def list_open_files(ignored: Container[int] = ()) -> set[tuple[float, ...]]:
+    """Return the inodes and devices of all open files, including those that are only read."""
+    files: set[tuple[float, ...]] = set()
+    list_directory, read_status = _ORIGINALS
+    for descriptor in map(int, list_directory("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if descriptor not in ignored:
+                files.add(read_status(descriptor)[1:3])
+    return files
 
 
 def list_writable_files() -> set[OpenFile]:

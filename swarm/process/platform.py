@@ -493,6 +493,16 @@ def is_forked() -> bool:
     return bool(int(fields[6]) & _PF_FORKNOEXEC)
 
 
+def read_umask() -> int:
+    """Return the umask. Only Linux tells without changing it for a moment, which affects other threads."""
+    with contextlib.suppress(OSError, ValueError):
+        fields = read_fields("/proc/self/status")
+        return int(fields[fields.index(b"Umask:") + 1], 8)
+    umask = os.umask(0o077)
+    os.umask(umask)
+    return umask
+
+
 def find_descriptor_path(descriptor: int) -> str:
     if sys.platform == "darwin":
         return os.fsdecode(fcntl.fcntl(descriptor, fcntl.F_GETPATH, bytes(_MACOS_PATH_BYTES)).partition(b"\0")[0])

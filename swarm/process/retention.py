@@ -53,6 +53,10 @@ def open_state_directory(section: str) -> Path:
     return directory
 
 
+def list_state_directory(section: str) -> list[Path]:
+    return list((_locate_state() / section).iterdir())
+
+
 def name_entry(text: str) -> str:
     """Return the name under which the state directory has a command or a script."""
     return hashlib.sha256(os.fsencode(text)).hexdigest()[:16]

@@ -184,7 +184,7 @@ pool.map(os.system, ["test -e data/equal || echo done >data/equal"] * 2)
     files = read_files(caller.directory, "data", "results")
     assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
     assert (caller.directory / "data/private").stat().st_mode & 0o777 == 0o600
-    for text in ("results/lost", "the program has open:\n  data/0/a/a", "each other's:\n  data/equal"):
+    for text in ("results/lost", "a process here has open:\n  data/0/a/a", "each other's:\n  data/equal"):
         assert text in done.stderr
 
 

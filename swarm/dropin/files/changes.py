@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 from swarm.content.file_archive import (
     MAX_CHANGES,
     Action,
+    Basis,
     Entry,
     Stored,
     digest_pieces,
@@ -32,6 +33,7 @@ from swarm.content.file_archive import (
 from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.arguments import NAMED_PATHS
 from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.permissions import finish_attributes, set_attributes
 from swarm.dropin.files.returned_paths import (
     EXECUTABLE,
     NOT_OFFERED,
@@ -46,13 +48,13 @@ from swarm.dropin.files.writing import (
     Transaction,
     delete_directory,
     digest_file,
-    set_attributes,
     stage,
 )
 from swarm.errors import MalformedInput
 from swarm.formatting.file_names import fold
 from swarm.formatting.secrets import has_private_key
 from swarm.privacy.names import KEY
+from swarm.process.holders import Holders
 
 __all__: list[str] = []
 
@@ -66,6 +68,8 @@ class Doubt(enum.Enum):
     HEADER = enum.auto()
     REPETITION = enum.auto()
     OPEN_FILE = enum.auto()
+    LINKED = enum.auto()
+    WIDENED = enum.auto()
     ACCESS = enum.auto()
 
 
@@ -91,6 +95,7 @@ class Changes:
         written: The versions that the program's calls have written. ``apply`` adds to it.
         has_unshared: The call has left outputs on its worker.
         was_interrupted: Returns whether an earlier attempt ran in place, and may have left its files incomplete.
+        arrived_ns: The monotonic time at which the changes arrived.
 
     Attributes:
         allowed: Those that will be applied.
@@ -113,6 +118,7 @@ class Changes:
         *,
         has_unshared: bool = False,
         was_interrupted: Callable[[], bool] = lambda: False,
+        arrived_ns: int = 0,
     ) -> None:
         self._was_interrupted: Final = was_interrupted
         self.refused: Final[dict[str, str]] = {}
@@ -127,7 +133,8 @@ class Changes:
         self._all: Final = changes
         #: The digest of each file when it was checked. It must be the same when the file is replaced.
         self._digest_present: Final = functools.cache(digest_file)
-        self._list_open_files: Final = functools.cache(list_open_files)
+        self._holders: Final = Holders(arrived_ns)
+        self._new_directories: Final[list[Entry]] = []
         #: The former path of each file that the call has moved.
         self._sources: Final[dict[str, str]] = {}
         if len({(one.entry.raw_path, one.entry.action is Action.DELETE) for one in changes}) < len(changes):
@@ -147,6 +154,9 @@ class Changes:
             if self._is_refused_output(change) or (change.entry.is_removal and change.entry.path in self.refused):
                 return change.entry.path
         return None
+
+    def find_destroyed(self, basis: Basis) -> str | None:
+        return next((change.entry.path for change in self.allowed if change.entry.basis is basis), None)
 
     def find_updated(self) -> str | None:
         """Return a file that the call has both read and replaced, unless it is an added host's call's own input."""
@@ -168,30 +178,39 @@ class Changes:
     def check(self) -> None:
         """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
         if path := self.find_conflict():
-            self._set_aside(self._all)
+            set_aside(self._all, self._kept)
             raise Conflict(path)
 
-    def apply(self, needed: Sequence[Stored], on_appended: Callable[[str], None] = lambda _: None) -> None:
-        """Apply some of the allowed changes, and set the refused ones aside.
+    def apply(
+        self,
+        needed: Sequence[Stored],
+        on_appended: Callable[[str], None] = lambda _: None,
+        *,
+        on_staged: Callable[[], None] = lambda: None,
+    ) -> None:
+        """Apply some of the allowed changes, and set the refused ones aside. An error of ``on_staged`` prevents that.
 
         Raises:
             Conflict: A file has changed meanwhile. All of the changes are set aside.
             OSError: Nothing has changed either.
         """
-        self._set_aside([change for change in self._all if change.entry.path in self.refused])
+        set_aside([change for change in self._all if change.entry.path in self.refused], self._kept)
         with contextlib.ExitStack() as cleanup:
             from_calls = {one.entry.path for one in needed if self._is_from_call(one.entry.path)}
             staged = [self._stage(one, cleanup) for one in needed if one.entry.action in _WITH_CONTENT]
+            on_staged()
             try:
                 with Transaction(self._kept.keep_replaced, on_appended) as transaction:
                     directories = self._commit(staged, transaction)
                     self._keep_displaced(staged, transaction)
             except Conflict:
-                self._set_aside([change for change in self._all if change.entry.path not in self.refused])
+                set_aside([change for change in self._all if change.entry.path not in self.refused], self._kept)
                 raise
         for path in sorted(directories, reverse=True):
             if not delete_directory(path):
                 self.refused[path] = "it was deleted, but has files that the call did not see or may not delete"
+        files = [one.entry for one in needed if one.entry.action in _WITH_CONTENT]
+        finish_attributes([*files, *self._new_directories], is_added=self._is_added)
         self._record_written(staged, from_calls)
 
     def _record_written(self, files: Sequence[_Staged], from_calls: Container[str]) -> None:
@@ -287,7 +306,8 @@ class Changes:
             if original not in self._deleted or not os.path.isdir(original):
                 original = None
             if transaction.create_directory(path):
-                set_attributes(path, entry, original)
+                set_attributes(path, entry, original, is_added=self._is_added)
+                self._new_directories.append(entry)
 
     def _write_files(self, files: Sequence[_Staged], transaction: Transaction) -> None:
         replacements = []
@@ -365,9 +385,13 @@ class Changes:
         if present is None or entry.action not in _WITH_CONTENT:
             return
         status = os.stat(entry.path)
-        is_replaced = entry.action is Action.FILE or status.st_nlink > 1
-        if is_replaced and status[1:3] in self._list_open_files():
-            self.doubts[Doubt.OPEN_FILE] = entry.path
+        if status.st_nlink > 1:
+            self.doubts[Doubt.LINKED] = entry.path
+        if entry.action is Action.FILE:
+            if self._holders.find(entry.path):
+                self.doubts[Doubt.OPEN_FILE] = entry.path
+            if entry.is_mode_chosen and not self._is_added and entry.mode & ~status.st_mode & 0o066:
+                self.doubts[Doubt.WIDENED] = entry.path
         if entry.action is Action.APPEND and not entry.old_size_bytes:
             header, _, rows = next(change.read(), b"").partition(b"\n")
             if header and rows and present.read_start(_START_BYTES).startswith(header + b"\n"):
@@ -389,7 +413,7 @@ class Changes:
         original = path if present is not None else self._find_source(change)
         digest = hashlib.sha256()
         staged = stage(path, _add_to_digest(content, digest.update), cleanup, is_private=original is not None)
-        if not set_attributes(staged, change.entry, original, allows_code=self._is_added):
+        if not set_attributes(staged, change.entry, original, is_added=self._is_added):
             self.doubts[Doubt.ACCESS] = path
         return _Staged(staged, path, digest.digest(), is_new=present is None)
 
@@ -404,19 +428,11 @@ class Changes:
         self._sources[change.entry.path] = source
         return source
 
-    def _set_aside(self, changes: Sequence[Stored]) -> None:
-        for change in changes:
-            if change.entry.action in _WITH_CONTENT:
-                self._kept.set_aside(change.entry.path, change.read())
 
-
-def list_open_files() -> set[tuple[float, ...]]:
-    """Return the inodes and devices of the files that this program has open."""
-    files: set[tuple[float, ...]] = set()
-    for name in os.listdir("/dev/fd"):
-        with contextlib.suppress(OSError):
-            files.add(os.fstat(int(name))[1:3])
-    return files
+def set_aside(changes: Iterable[Stored], kept: KeptFiles) -> None:
+    for change in changes:
+        if change.entry.action in _WITH_CONTENT:
+            kept.set_aside(change.entry.path, change.read())
 
 
 def check_count(changes: Iterable[Stored]) -> None:

@@ -16,12 +16,19 @@ from pathlib import Path
 from typing import Final
 
 from swarm.process.locks import is_held
-from swarm.process.retention import has_expired, measure_tree, open_state_directory, sort_latest_first
+from swarm.process.retention import (
+    has_expired,
+    list_state_directory,
+    measure_tree,
+    open_state_directory,
+    sort_latest_first,
+)
 
 __all__: list[str] = []
 
 #: The limit on one program's intermediate versions. It also bounds what the calls of all earlier programs wrote.
 MAX_KEPT_BYTES: Final = 1_000_000_000
+_SECTION: Final = "files"
 #: The sections of a program's directory. Only the first has versions that calls cannot write again.
 _REPLACED: Final = "replaced"
 _INTERMEDIATE: Final = "intermediate"
@@ -42,8 +49,9 @@ class KeptFiles:
 
     @functools.cached_property
     def directory(self) -> str:
-        parent = open_state_directory("files")
-        _remove_old(parent, self._max_bytes)
+        parent = open_state_directory(_SECTION)
+        remove_expired()
+        _remove_excess(parent, self._max_bytes)
         directory = tempfile.mkdtemp(prefix=time.strftime("%Y%m%d-%H%M-"), dir=parent)
         descriptor = os.open(directory, os.O_RDONLY)
         weakref.finalize(self, os.close, descriptor).atexit = False
@@ -112,17 +120,22 @@ class KeptFiles:
                     return target
 
 
-def _remove_old(parent: Path, max_bytes: int) -> None:
-    """Remove the directories that have not changed for a week, and those of calls' versions beyond a limit."""
+def remove_expired() -> None:
+    """Remove the directories of ended programs that have not changed for a week."""
+    with contextlib.suppress(OSError):  # there are none, or another program is doing the same
+        for directory in list_state_directory(_SECTION):
+            if has_expired(directory) and not is_held(directory, counts_shared=True):
+                shutil.rmtree(directory, ignore_errors=True)
+
+
+def _remove_excess(parent: Path, max_bytes: int) -> None:
+    """Remove the oldest of the versions that calls wrote, beyond a limit."""
     room_bytes = max_bytes
     for directory in sort_latest_first(parent.iterdir()):
         with contextlib.suppress(OSError):  # another program is doing the same
             if is_held(directory, counts_shared=True):
                 continue
             status = directory.stat()
-            if has_expired(directory):
-                shutil.rmtree(directory)
-                continue
             for section in (*directory.glob(f"{_SET_ASIDE}*"), *directory.glob(f"{_INTERMEDIATE}*")):
                 size_bytes = measure_tree(section)
                 if size_bytes <= room_bytes:

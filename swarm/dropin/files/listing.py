@@ -15,6 +15,7 @@ from swarm.dropin.files.writing import STAGING_PREFIX, remove_abandoned
 from swarm.errors import ConfigurationError
 from swarm.privacy.files import decide_file
 from swarm.privacy.names import check_directory, check_private
+from swarm.process.reading import LockKeepingPath
 
 __all__: list[str] = []
 
@@ -117,7 +118,7 @@ def is_shared(layout: Layout, path: Path) -> bool:
     real = os.path.realpath(path)
     if not _is_listed(layout, real):
         return False
-    return not path.is_file() or decide_file(path, {}, is_named=real in layout.shared).is_sent
+    return not path.is_file() or decide_file(LockKeepingPath(path), {}, is_named=real in layout.shared).is_sent
 
 
 def _is_listed(layout: Layout, path: str) -> bool:

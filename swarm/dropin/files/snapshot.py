@@ -14,7 +14,6 @@ import os
 import time
 import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -32,6 +31,8 @@ from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
 from swarm.privacy.files import Decision, decide_file
 from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets
+from swarm.process.platform import list_shared_mappings
+from swarm.process.reading import LockKeepingPath
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -89,9 +90,10 @@ class Snapshot:
         current = {}
         done_bytes = 0
         known = list_secrets()
+        mapped = list_shared_mappings()
         for run in _cut(stamps, total_bytes):
             key = _digest_run(run, known)
-            is_cacheable = key in cached or all(is_settled(stamp) for _, stamp in run)
+            is_cacheable = key in cached or all(is_settled(stamp) and path not in mapped for path, stamp in run)
             blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
             if is_cacheable:
                 current[key] = blocks
@@ -139,7 +141,7 @@ def decide_files(
         if stamp is DIRECTORY:
             continue
         try:
-            decision = decide_file(Path(path), known, is_named=path in roots)
+            decision = decide_file(LockKeepingPath(path), known, is_named=path in roots)
         except PermissionError as exc:
             decision = Decision(False, f"it cannot be read ({exc.strerror})")
         if decision.reason is not None:

@@ -22,6 +22,7 @@ from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.files.listing import DIRECTORY, Listing, Stamp
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, READING, WRITING_FLAGS, Operation, decode_event
+from swarm.process.platform import list_shared_mappings
 
 __all__: list[str] = []
 
@@ -55,6 +56,7 @@ class Tracker:
         #: The paths that the calls of each map have changed.
         self._returned: Final[dict[object, set[str]]] = {}
         self._maps: Final[set[object]] = {None}
+        self._mapped: frozenset[str] = frozenset()
         self._needs_listing = True
         self._listing_s = 0.0
         self._checked_at = -math.inf
@@ -81,6 +83,7 @@ class Tracker:
             changed |= self._check(path)
         if self._needs_listing:
             changed |= self.list_all()
+            written |= self._take_mapped()
         self._checked_at = time.monotonic()
         # Two writes within one tick of the clock can leave the same stamp.
         return changed | {path for path in written if self.stamps.get(path, DIRECTORY) is not DIRECTORY}
@@ -113,6 +116,12 @@ class Tracker:
         self.withheld = listing.withheld
         self._listing_s = time.monotonic() - started_at
         return changed
+
+    def _take_mapped(self) -> frozenset[str]:
+        """Return the files that the program may have changed through its memory, which leaves their stamps alone."""
+        earlier = self._mapped
+        self._mapped = list_shared_mappings()
+        return earlier | self._mapped
 
     def _check(self, path: str) -> set[str]:
         root = find_root(path, self.layout.shared)

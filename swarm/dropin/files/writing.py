@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from swarm.content.file_archive import Action, Entry, digest_pieces, find_entry, read_file
-from swarm.process.platform import copy_extended_attributes, exchange_paths, rename_exclusively
+from swarm.content.file_archive import Action, digest_pieces, find_entry, read_file
+from swarm.process.platform import exchange_paths, rename_exclusively
 
 __all__: list[str] = []
 
@@ -25,7 +25,6 @@ _NAME_CHARS: Final = 50
 _ABANDONED_S: Final = 24 * 3600
 #: The kernel can stop a write between two pages.
 _PAGE_BYTES: Final = 4096
-_WRITE_BITS: Final = 0o222
 
 
 class Conflict(Exception):
@@ -75,6 +74,8 @@ class Transaction:
         self._undo.callback(self._withdraw, path, digest)
 
     def replace(self, staged: str, path: str, digest: bytes, old_digest: bytes | None) -> None:
+        if digest == old_digest and self._update_status(staged, path, digest):
+            return
         hidden = _choose_hidden_name(path, os.path.dirname(path))
         os.rename(staged, hidden)
         try:
@@ -126,6 +127,16 @@ class Transaction:
             raise Conflict(path)
         self._undo.callback(os.makedirs, path, mode, exist_ok=True)
 
+    def _update_status(self, staged: str, path: str, digest: bytes) -> bool:
+        """Try to keep a file whose content stays. A process may be about to lock it, as with an empty lock file."""
+        with contextlib.suppress(FileNotFoundError, PermissionError):
+            old = os.lstat(path)
+            if old.st_nlink == 1 and digest_file(path) == digest:
+                _set_status(path, os.stat(staged))
+                self._undo.callback(_set_status, path, old)
+                return True
+        return False
+
     def _compare(self, version: Displaced) -> None:
         if version.digest is None or digest_file(version.hidden) != version.digest:
             raise Conflict(version.path)
@@ -164,6 +175,11 @@ def delete_directory(path: str) -> bool:
             os.unlink(f"{path}/.DS_Store")
         os.rmdir(path)
     return not os.path.isdir(path)
+
+
+def _set_status(path: str, status: os.stat_result) -> None:
+    os.chmod(path, stat.S_IMODE(status.st_mode))
+    os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
 def _choose_hidden_name(path: str, directory: str) -> str:
@@ -208,46 +224,3 @@ def _append(staged: str, path: str) -> None:
         )
     if done.returncode:
         raise OSError(f"cannot append to {path}: {os.fsdecode(done.stderr).strip() or 'the write was stopped'}")
-
-
-def set_attributes(target: str, entry: Entry, original: str | None, *, allows_code: bool = False) -> bool:
-    """Give a new file or directory the attributes of the one that it continues, or else the default ones.
-
-    A worker can only restrict permissions, unless ``allows_code`` lets it make a file executable.
-
-    Returns:
-        Whether the original's group and ACL were kept. If not, the group gets no more access than other users.
-    """
-    mode = stat.S_IMODE(os.stat(original or target).st_mode)
-    is_kept = original is None or _copy_access(original, target)
-    if not is_kept:
-        others_as_group = (mode & stat.S_IRWXO) << 3
-        mode &= ~stat.S_IRWXG | others_as_group
-    for bits in (stat.S_IRWXG, stat.S_IRWXO):
-        if not entry.mode & bits:
-            mode &= ~bits
-    if entry.action is Action.DIRECTORY:
-        mode |= stat.S_IRWXU
-    elif entry.mode & stat.S_IWUSR:
-        mode = mode & 0o666 | stat.S_IWUSR
-    else:
-        mode &= 0o666 & ~_WRITE_BITS
-    if allows_code:
-        mode |= entry.mode & (mode >> 2) & 0o111  # whoever can read it
-    with contextlib.suppress(PermissionError):  # some file systems have neither
-        if entry.modified_ns:
-            os.utime(target, ns=(time.time_ns(), entry.modified_ns))
-        os.chmod(target, mode)
-    return is_kept
-
-
-def _copy_access(original: str, target: str) -> bool:
-    status = os.stat(original)
-    for owner in (-1, status.st_uid):  # only root can give a file away
-        with contextlib.suppress(OSError):
-            os.chown(target, owner, status.st_gid)
-    try:
-        copy_extended_attributes(original, target)
-    except OSError:
-        return False
-    return os.stat(target).st_gid == status.st_gid

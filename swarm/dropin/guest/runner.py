@@ -177,6 +177,8 @@ class _Group(CallReader):
         if get_watcher().is_stopped:  # the call counts as one that has not run
             return False
         self.results.append({ERROR: describe_error(error, is_sent=self.is_sent)})
+        if (view := get_view()) is not None and view.fault is not None:
+            return False
         return self.is_sent  # on the local swarm, it would run again if a later call crashed
 
     def pack_postponed(self, pack: Callable[[object], object]) -> None:
@@ -230,6 +232,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     reports_randomness: bool = False,
     may_sign: bool = True,
     submitted_ns: int = 0,
+    umask: int | None = None,
     **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
@@ -251,6 +254,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         reports_randomness: All calls are the same one. A further result says whether it draws unseeded numbers.
         may_sign: A host that has a key may return signed pickles. Only the hosts of ``--on`` get this option.
         submitted_ns: For added hosts, the time of the last call's submission, on the caller's monotonic clock.
+        umask: For the same hosts, the program's umask.
         later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     get_watcher().start()
@@ -258,6 +262,7 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     PROCESS.has_run = True
     if view := get_view():
         view.recorder.begin_task()
+        view.adopt_umask(umask)
         view.update(updates)
     if _process.loader.number != state:
         _process.loader = _Loader(state)

@@ -21,6 +21,7 @@ from swarm.content.layout import find_root
 from swarm.content.manifest import ContentRef
 from swarm.content.offered_files import MISSING, Answer, Need, Node, Query, hash_listing, hash_name
 from swarm.content.trees import MAX_INPUT_BYTES
+from swarm.dropin.files.in_use import is_mapped
 from swarm.dropin.files.offer import Offer
 from swarm.dropin.files.returned_paths import is_misspelled
 from swarm.dropin.files.versions import list_members, read_version
@@ -107,7 +108,8 @@ class FileServer:
             return offset
         with contextlib.suppress(OSError):
             data = b"".join(read_file(source.path, offset, min(LEAF_BYTES, source.version.size_bytes - offset)))
-            if read_version(source.path).stamp == source.version.stamp or raw_cid(data) == block:  # it may have grown
+            is_same = not source.version.is_recent and read_version(source.path).stamp == source.version.stamp
+            if is_same or raw_cid(data) == block:  # it may have grown
                 return data
         return None
 
@@ -182,6 +184,7 @@ class FileServer:
                 break
             if refusal := self._check_secrets(Path(path)):
                 return replace(version, refusal=refusal)
+            version = replace(version, is_recent=version.is_recent or is_mapped(path, version.changed_ns))
             blocks: dict[Cid, int | bytes] = {}
             offset = 0
             for cid, block in iter_blocks(read_file(path, 0, version.size_bytes)):

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from swarm.dropin.hosts import sameness
 from swarm.dropin.hosts.client import get_own_installation
 from swarm.dropin.hosts.shell import HostError
+from swarm.process.platform import read_umask
 
 if TYPE_CHECKING:
     from swarm.dropin.hosts.archives import Archive
@@ -31,8 +32,7 @@ class Supplies:
     def __init__(self, python: str, read: Sequence[str], files: Sequence[str], script_directory: str) -> None:
         self.script_directory: Final = script_directory
         self.paths: Final = {**dict.fromkeys(read, False), **dict.fromkeys([os.getcwd(), *files], True)}
-        self.umask: Final = os.umask(0o077)
-        os.umask(self.umask)
+        self.umask: Final = read_umask()
         self.installation: Final = get_own_installation()
         self.program: Final = asyncio.create_task(sameness.describe_environment(sameness.build_description(python)))
         #: One host at a time fills each cache, and each archive is built once.

@@ -41,6 +41,7 @@ class Shipment:
     max_calls_per_child: int | None
     fingerprint: bytes
     witness: tuple[bytes, int, bool] | None
+    umask: int | None = None
 
 
 def draft_group(
@@ -81,8 +82,8 @@ def draft_group(
 
 def _describe_files(shipment: Shipment, calls: Sequence[Call]) -> dict[str, object]:
     """Return the options of ``runner.run`` that say which versions of the files the calls need."""
-    if calls and isinstance(shipment.route, SentPickledRoute) and shipment.route.layout.offered:
-        return {"submitted_ns": max(call.submitted_ns for call in calls)}
+    if isinstance(shipment.route, SentPickledRoute) and shipment.route.layout.offered:
+        return {"submitted_ns": max((call.submitted_ns for call in calls), default=0), "umask": shipment.umask}
     return {"updates": shipment.updates} if shipment.updates else {}
 
 

@@ -193,7 +193,7 @@ class JobLane(Lane):
             return [task.task_id for task in self._running[group].tasks] if group in self._running else []
 
     def build_reader(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> Reader:
-        author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused)
+        author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused, call.submitted_ns)
 
         def read() -> tuple[bool, Any]:
             outcome = outcomes.read(index, author, self._swarm.gaps)

@@ -5,6 +5,7 @@ The report is untrusted. Its paths and addresses are only looked up.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import threading
@@ -43,6 +44,7 @@ from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
 from swarm.privacy.names import ENVIRONMENT
 from swarm.privacy.variables import is_login_variable, list_portable
+from swarm.process.platform import read_umask
 
 __all__: list[str] = []
 
@@ -179,6 +181,8 @@ def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> O
         return None
     if kind == Kind.NETWORK:
         return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
+    if kind == Kind.COPIED:
+        return _judge_copied(os.path.expanduser(name))
     if kind in _CERTAIN_GAPS:
         return _describe_certain(kind, escape_line(name), project)
     if kind in _HOST_JUDGES:
@@ -198,6 +202,13 @@ def _find_difference(kind: str, name: str, project: Project, *, is_in_place: boo
         # The variables of a dotenv file are sent or withheld one by one.
         if not (difference.kind is Kind.PATH and is_dotenv(Path(difference.name))):
             return reasons.describe_difference(*difference, is_in_place=is_in_place)
+    return None
+
+
+def _judge_copied(directory: str) -> Obstacle | None:
+    with contextlib.suppress(OSError):  # the call has moved it, which keeps its mode
+        if 0o055 & ~read_umask() & ~os.stat(directory).st_mode:
+            return reasons.COPIED_PRIVATE.about(escape_line(show_path(directory)))
     return None
 
 

@@ -10,8 +10,9 @@ import itertools
 import os
 import sys
 import tempfile
+import time
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -19,15 +20,16 @@ import msgspec
 
 from swarm.api.results import Result
 from swarm.content.environment import TEMPORARY, Kind
-from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
+from swarm.content.file_archive import MAX_CHANGES, Action, Basis, Stored, read_archive
 from swarm.content.file_uses import Use
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
-from swarm.content.offered_files import Seen, select_versions
+from swarm.content.offered_files import Node, Seen, select_versions
 from swarm.content.signed_pickles import SIGNATURE_BYTES, is_signed_pickle
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.dropin import reasons
-from swarm.dropin.files.changes import Changes, Doubt, Written, check_count
+from swarm.dropin.files import in_use
+from swarm.dropin.files.changes import Changes, Doubt, Written, check_count, set_aside
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.offer import cover_changes
 from swarm.dropin.files.returned_paths import NOT_OFFERED, READ_ONLY, is_misspelled
@@ -38,7 +40,7 @@ from swarm.dropin.hosts.client import HUBS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.options import DEFAULTS
 from swarm.dropin.pickles.parts import discard
-from swarm.dropin.reasons import Obstacle
+from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.file_summary import Section, Summary
 from swarm.dropin.receiving.output import find_output
 from swarm.dropin.resuming.history import History
@@ -50,6 +52,7 @@ from swarm.formatting.terminal import escape_line
 from swarm.model import TaskId
 from swarm.pool.bundles import read_environment
 from swarm.privacy.names import HIDDEN
+from swarm.process.holders import Holders
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -68,6 +71,8 @@ _DOUBTS: Final = {
     Doubt.HEADER: reasons.REPEATED_HEADER,
     Doubt.REPETITION: reasons.REPEATED_CHANGE,
     Doubt.OPEN_FILE: reasons.REPLACED_OPEN_FILE,
+    Doubt.LINKED: reasons.LINKED_FILE,
+    Doubt.WIDENED: reasons.WIDENED_MODE,
 }
 
 
@@ -90,6 +95,10 @@ def get_summary() -> Summary:
     return _program.summary
 
 
+class _Hazard(Exception):
+    """Some changes could destroy data. The arguments are the obstacle and those changes."""
+
+
 class Author(NamedTuple):
     """The call that has made some changes."""
 
@@ -97,6 +106,7 @@ class Author(NamedTuple):
     call: int
     map_key: object = None
     is_reused: bool = False
+    submitted_ns: int = 0
 
 
 class Returned:
@@ -124,6 +134,7 @@ class Returned:
             self._download(client, task, changes)
         except (SwarmError, OSError) as exc:
             self._problem = str(exc)
+        self._arrived_ns: Final = time.monotonic_ns()
 
     def find_obstacle(self, index: int) -> Obstacle | None:
         """Check the changes of a call, without any effect."""
@@ -133,7 +144,11 @@ class Returned:
             return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
             with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
-                changes = Changes(stored, self._cover(stored), _program.kept, _program.written)
+                if obstacle := self._find_in_use(stored):
+                    return obstacle
+                changes = Changes(
+                    stored, self._cover(stored), _program.kept, _program.written, arrived_ns=self._arrived_ns
+                )
                 if obstacle := _find_obstacle(changes):
                     return obstacle
         return None
@@ -144,15 +159,30 @@ class Returned:
         for path, use, version in select_versions(versions, versions):
             if (is_ordered or use is not Use.LISTED) and not is_unchanged(path, use, version):
                 return reasons.CHANGED_INPUT.about(_show(path))
+        if linked := _find_linked(select_versions(versions, versions)):
+            return reasons.LINKED_FILE.about(_show(linked))
         return None
+
+    def find_held_input(self, index: int, author: Author, *, can_move: bool) -> Obstacle | None:
+        """Check whether a call's files are in use. Unless one is locked, it has read what it would have read here."""
+        opened = {} if self.seen is None else self.seen.opened.get(index, {})
+        try:
+            path = in_use.find_opened(opened, Holders(author.submitted_ns), only_locked=not can_move)
+        except OSError as exc:
+            return reasons.INCOMPLETE_RECORD.about(escape_line(str(exc)))
+        return None if path is None else reasons.FILE_IN_USE.about(_show(path))
 
     def list_files(self, index: int) -> list[Stored]:
         """Return the shared files that a call has written or appended to."""
         changes = (one for one in self._changes.get(index + 1, ()) if one.entry.action in (Action.FILE, Action.APPEND))
         return [one for one in changes if self.seen is not None or find_root(one.entry.path, self._layout.shared)]
 
-    def apply(self, index: int, function: str, author: Author) -> None:
-        """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``."""
+    def apply(self, index: int, function: str, author: Author, *, can_move: bool = False) -> None:
+        """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``.
+
+        Raises:
+            NeedsThisMachine: The call can move, and one of its files has come into use since ``find_obstacle``.
+        """
         try:
             if self._problem is not None:
                 raise SwarmError(self._problem)
@@ -163,6 +193,14 @@ class Returned:
             for number in (0, index + 1):
                 if changes := self._changes.pop(number, None):
                     self._apply(changes, author)
+        except _Hazard as exc:
+            hazard, stored = exc.args
+            if can_move:
+                raise NeedsThisMachine(hazard) from None
+            with attribute_writes(None, ()), contextlib.suppress(OSError):  # the call fails anyway
+                set_aside(stored, _program.kept)
+            message = f"the changes of {function}() were not applied, because {' '.join(hazard.cause.split())}"
+            raise SwarmError(message, hint=f"{hazard.remedy}\n{LOCAL_HINT}") from None
         except Conflict as exc:
             raise SwarmError(
                 f"{function}() changed {_show(exc.args[0])}, but that file has changed since the call's submission",
@@ -208,6 +246,8 @@ class Returned:
         summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             is_repeated = author.is_reused and author.history.has_applied(author.call)
+            if not is_repeated:
+                _refuse(self._find_in_use(stored, author.submitted_ns), stored)
             has_unshared = self._has_unshared(stored)
             changes = Changes(
                 stored,
@@ -216,11 +256,18 @@ class Returned:
                 _program.written,
                 has_unshared=has_unshared,
                 was_interrupted=self._was_interrupted,
+                arrived_ns=self._arrived_ns,
             )
             if not is_repeated:
+                _refuse(_find_guess(changes), stored)
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
-                changes.apply(needed, functools.partial(author.history.confirm_append, author.call))
+                pending = [*needed, *(one for one in changes.allowed if one.entry.action is Action.DELETE)]
+                changes.apply(
+                    needed,
+                    functools.partial(author.history.confirm_append, author.call),
+                    on_staged=lambda: _refuse(self._find_in_use(pending), needed),
+                )
             summary.add(Section.REFUSED, changes.refused)
             for reason in _REMEDIES.keys() & changes.refused.values():
                 NOTICES.add(_REMEDIES[reason])
@@ -228,6 +275,11 @@ class Returned:
             summary.add_replaced(changes.replaced)
         for doubt, path in changes.doubts.items():
             _warn(doubt, path)
+
+    def _find_in_use(self, stored: Sequence[Stored], submitted_ns: int = 0) -> Obstacle | None:
+        entries = (change.entry for change in stored)
+        path = in_use.find_changed(entries, submitted_ns=submitted_ns, arrived_ns=self._arrived_ns)
+        return None if path is None else reasons.FILE_IN_USE.about(_show(path))
 
     def _was_interrupted(self) -> bool:
         return any(hub.was_interrupted(self._task) for hub in list(HUBS.values()))
@@ -251,7 +303,28 @@ def _find_obstacle(changes: Changes) -> Obstacle | None:
             return obstacle.about(_show(changes.doubts[doubt]))
     if path := changes.find_updated():  # a lock on that file would not have bound the worker
         return reasons.UPDATED_FILE.about(_show(path))
+    if path := changes.find_destroyed(Basis.UNREAD):
+        return reasons.UNREAD_FILE.about(_show(path))
+    return _find_guess(changes)
+
+
+def _find_guess(changes: Changes) -> Obstacle | None:
+    path = changes.find_destroyed(Basis.GUESSED)
+    return None if path is None else reasons.GUESSED_FILE.about(_show(path))
+
+
+def _find_linked(versions: Iterable[tuple[str, Use, Node]]) -> str | None:
+    """Return one of two names under which a call has used the same file."""
+    paths: dict[tuple[object, ...], str] = {}
+    for path, _, version in versions:
+        if version.is_file and version.inode and paths.setdefault(version.stamp, path) != path:
+            return path
     return None
+
+
+def _refuse(hazard: Obstacle | None, stored: Sequence[Stored]) -> None:
+    if hazard is not None:
+        raise _Hazard(hazard, stored)
 
 
 def _warn(doubt: Doubt, path: str) -> None:

@@ -185,15 +185,8 @@ class Outcomes:
             if not self._may_need_files(index):
                 outcome = self.peek(index)
             self._check(gaps, index, outcome, author.call)
-        if not author.is_reused:
-            self._check_inputs(index, gaps)
+        failure = self._apply_files(index, author, gaps)
         self._count_call(author)
-        failure = None
-        if self._files is not None:
-            try:
-                self._files.apply(index, self._route.name, author)
-            except SwarmError as exc:
-                failure = exc.with_traceback(None)
         if self._output is not None:
             self._output.write(index)
         is_success, value = outcome or self.peek(index)
@@ -252,15 +245,33 @@ class Outcomes:
             return None
         return select_versions(seen.task, keys)
 
-    def _check_inputs(self, index: int, gaps: Gaps | None) -> None:
-        """Compare the files that a call has fetched. An earlier call of its chunk may have written one meanwhile."""
-        is_ordered = gaps is not None and gaps.router.is_ordered
-        if self._files is None or (gap := self._files.find_changed_input(index, is_ordered=is_ordered)) is None:
-            return
-        if gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False:
+    def _apply_files(self, index: int, author: Author, gaps: Gaps | None) -> SwarmError | None:
+        """Apply a call's changes, and return the error if that fails. This may raise ``NeedsThisMachine``."""
+        if self._files is None:
+            return None
+        can_move = gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False
+        try:
+            if not author.is_reused:  # an earlier call of its chunk may have written one of its inputs meanwhile
+                is_ordered = gaps is not None and gaps.router.is_ordered
+                gap = self._files.find_held_input(index, author, can_move=can_move)
+                self._report_input(
+                    gap or self._files.find_changed_input(index, is_ordered=is_ordered), can_move=can_move
+                )
+            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused)
+        except NeedsThisMachine as exc:
+            assert gaps is not None  # noqa: S101
             self._later_gap = reasons.SILENT  # the task's later calls may need this one's files too
-            gaps.router.keep_call(self._route.name, gap)
-            raise NeedsThisMachine
+            gaps.router.keep_call(self._route.name, exc.obstacle)
+            raise NeedsThisMachine from None
+        except SwarmError as exc:
+            return exc.with_traceback(None)
+        return None
+
+    def _report_input(self, gap: Obstacle | None, *, can_move: bool) -> None:
+        if gap is None:
+            return
+        if can_move:
+            raise NeedsThisMachine(gap)
         NOTICES.add(f"Results of {self._route.name}() may differ: {gap.cause}", key=f"{self._route.name} has inputs")
 
     def list_files(self, index: int) -> list[Stored]:

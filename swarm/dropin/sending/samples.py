@@ -22,7 +22,6 @@ from swarm.content.offered_files import Node
 from swarm.dropin.calls import Call
 from swarm.dropin.checking.differences import Comparison, Difference, Run
 from swarm.dropin.checking.outlines import MAX_TEXT_BYTES, Container, Outline, outline_data, outline_value
-from swarm.dropin.files.changes import list_open_files
 from swarm.dropin.files.versions import may_be_newer
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.lanes.base import Group, Outcome
@@ -31,6 +30,7 @@ from swarm.dropin.receiving.routes import Outcomes, SentPickledRoute
 from swarm.dropin.sending.sender import Sender
 from swarm.errors import UnsupportedValue
 from swarm.formatting.paths import show_path
+from swarm.process.open_files import list_open_files
 
 __all__: list[str] = []
 

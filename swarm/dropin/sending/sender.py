@@ -236,6 +236,7 @@ class Sender:
         if self._initializer is not None and own_modules is not None:
             initializer = (self._initializer, self._create_shipment(self._pool.initializer_name, None))
         return Shipment(
+            umask=self._pool.umask,
             definition=self._definition,
             route=self.swarm.find_route(name, self._state, self.lane.get_run(), self._files.snapshot),
             fingerprint=self._fingerprint,

@@ -57,6 +57,8 @@ class Catalogue:
         #: The latest version of each path, and its time.
         self._nodes: Final[dict[str, tuple[Node, int]]] = {}
         self._submitted_ns = 0
+        #: The time of the latest answer, on the caller's clock.
+        self.answered_ns = 0
         self._arguments: Sequence[bytes] = ()
         #: The first paths of this task and of the previous one.
         self._used: set[str] = set()
@@ -142,6 +144,7 @@ class Catalogue:
         return answer
 
     def _accept(self, answer: Answer) -> None:
+        self.answered_ns = max(self.answered_ns, answer.time_ns)
         for raw_path, node in answer.nodes.items():
             for name, member in (node.members or {}).items():
                 self._nodes[os.fsdecode(raw_path + b"/" + name)] = member, answer.time_ns

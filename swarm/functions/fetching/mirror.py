@@ -9,14 +9,14 @@ import itertools
 import os
 import shutil
 import stat
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
 from swarm.content.file_uses import MEMBERS, Use, build_key, get_use
 from swarm.content.layout import ORIGINALS_LAYER
-from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node, Versions
+from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node, Opening, Versions
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.file_events import READING, Operation
@@ -34,6 +34,13 @@ _MIN_LINKED_BYTES: Final = 100_000_000
 _RESERVED_BYTES: Final = 200_000_000
 #: Every other operation needs a file's content.
 _NEEDS: Final = {Operation.TEST: Need.STATUS, Operation.ENTER: Need.STATUS, Operation.LIST: Need.MEMBERS}
+#: Any other operation may write. A file that is emptied has a change to show that, and is then only a stream.
+_OPENINGS: Final = {
+    Operation.READ: Opening.READ,
+    Operation.RUN: Opening.READ,
+    Operation.APPEND: Opening.APPEND,
+    Operation.REPLACE: Opening.APPEND,
+}
 
 
 class Withheld(Exception):
@@ -42,6 +49,13 @@ class Withheld(Exception):
     def __init__(self, path: str, reason: str) -> None:
         super().__init__(reason)
         self.path: Final = path
+
+
+class _Made(NamedTuple):
+    """The mode of a call's new directory, and a time before its creation, on the caller's clock."""
+
+    mode: int
+    after_ns: int
 
 
 class Mirror:
@@ -93,15 +107,23 @@ class Mirror:
         self._listed: Final[set[str]] = set()
         self._used: Final[set[str]] = set()
         self._open: Collection[str] = ()
+        #: How this call has opened each path, and how earlier ones have opened those that may still be open.
+        self._opened: Final[dict[str, Opening]] = {}
+        self._opened_before: dict[str, Opening] = {}
+        self._made: dict[str, _Made] = {}
 
-    def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
-        """Update the open files at once, because calls can read those without another system call on a path."""
+    def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> bool:
+        """Update the open files, which calls can read without a system call on a path. Return whether there are any."""
         self._catalogue.begin_task(submitted_ns, arguments)
         self._compared.clear()
         self._listed.clear()
         self._open = self._versions.keys() & self._list_open() if self._versions else ()
         for path in self._open:
             self.prepare(path, Operation.WRITE if path in self._changed else Operation.READ)
+        self._opened.clear()
+        self._opened_before = {path: self._opened_before.get(path, Opening.APPEND) for path in self._open}
+        self._made = {path: made for path, made in self._made.items() if made.after_ns >= submitted_ns}
+        return bool(self._open)
 
     def prepare(
         self, path: str, operation: Operation, *, follows_link: bool = True, is_command: bool = False
@@ -123,7 +145,9 @@ class Mirror:
             self._add_stand_ins(path)
         self._prepare_file(path, operation, is_command=is_command)
         if operation not in READING:
+            self._recreate_directory(os.path.dirname(path))
             self._keep_original(path)
+        self._note_opening(path, operation)
         if need is not Need.STATUS or self._last_used.get(path, MISSING).content is None:
             self._last_used[path] = self._versions[path]
         return paths
@@ -156,6 +180,15 @@ class Mirror:
         """
         return self._changed
 
+    def list_opened(self) -> dict[bytes, Opening]:
+        """Return the caller's paths that this call has opened, or that its process had open when its task began."""
+        opened = {path: self._opened_before[path] for path in self._open} | self._opened
+        return {self._encode(path): openings for path, openings in opened.items()}
+
+    def note_directories(self, modes: Mapping[str, int]) -> None:
+        """Remember the directories that a call has created, for the calls that had been submitted by then."""
+        self._made.update((path, _Made(mode, self._catalogue.answered_ns)) for path, mode in modes.items())
+
     def keep_changes(self) -> None:
         """Let the present state of the changed paths count as their originals, as after an initializer."""
         paths = sorted(self._changed)
@@ -173,6 +206,10 @@ class Mirror:
             key: {self._encode(path): self._versions[path] for path in self._iter_paths(key, among=self._used)}
             for key in keys
         }
+        for path in self._used.intersection(self._changed):
+            self._set_directory_mode(path)
+        self._opened_before.update(self._opened)
+        self._opened.clear()
         self._free_space()
         self._allocated_bytes = 0
         self._used.clear()
@@ -185,6 +222,31 @@ class Mirror:
             key: {self._encode(path): versions[path] for path in self._iter_paths(key, among=self._last_used)}
             for key in keys
         }
+
+    def _note_opening(self, path: str, operation: Operation) -> None:
+        if operation in (Operation.MAKE_DIRECTORY, Operation.REMOVE, Operation.REMOVE_DIRECTORY):
+            self._made.pop(path, None)
+        elif operation not in _NEEDS and (self._versions[path].mode or operation is not Operation.REPLACE):
+            opening = _OPENINGS.get(operation, Opening.WRITE)
+            self._opened[path] = self._opened.get(path, opening) | opening
+
+    def _recreate_directory(self, path: str) -> None:
+        """Provide a directory that an earlier call has created, because its process may remember that."""
+        if path in self._made and not os.path.lexists(path):
+            self._recreate_directory(os.path.dirname(path))
+            if os.path.isdir(os.path.dirname(path)):
+                self._used.add(path)
+                self._keep_original(path)
+                os.mkdir(path)
+                os.chmod(path, self._made[path].mode)
+
+    def _set_directory_mode(self, path: str) -> None:
+        """Give a directory and its original the caller's mode, which copies inherit. They stay writable."""
+        node = self._versions[path]
+        if node.is_directory and not os.path.islink(path):
+            for directory in filter(os.path.isdir, (path, self._locate_original(path))):
+                with contextlib.suppress(OSError):  # it is one of the sandbox's read-only mounts
+                    os.chmod(directory, node.mode & 0o777 | stat.S_IRWXU)
 
     def _prepare_file(self, path: str, operation: Operation, *, is_command: bool) -> None:
         if path in self._linked and operation not in READING:
@@ -261,9 +323,19 @@ class Mirror:
         old = self._versions.get(path)
         if old is None:
             self._index(path, node)
-        if old is None or old.stamp != node.stamp or old.is_recent:
-            self._update(path, old or MISSING, node)
+        self._refresh(path, old, node)
         self._compared.add(path)
+
+    def _refresh(self, path: str, old: Node | None, node: Node) -> None:
+        if old is None or old.stamp != node.stamp or (old.is_recent and not self._has_same_content(path, old)):
+            self._update(path, old or MISSING, node)
+        if node.is_directory:
+            self._versions[path] = replace(self._versions[path], mode=node.mode)
+            self._set_directory_mode(path)
+
+    def _has_same_content(self, path: str, old: Node) -> bool:
+        """Compare a shared copy whose stamp proves nothing. It could not be replaced while it is open."""
+        return path in self._linked and self._catalogue.find(self._strip(path), Need.CONTENT).content == old.content
 
     def _index(self, path: str, node: Node) -> None:
         self._members[os.path.dirname(path)].add(path)
@@ -425,6 +497,7 @@ class Mirror:
         original = self._locate_original(path)
         if os.path.isdir(path):
             os.makedirs(original, exist_ok=True)
+            os.chmod(original, os.stat(path).st_mode | stat.S_IRWXU)
         elif os.path.isfile(path):
             os.makedirs(os.path.dirname(original), exist_ok=True)
             shutil.copy2(path, original)

@@ -10,6 +10,7 @@ import posix
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib.machinery import SourceFileLoader
+from types import SimpleNamespace
 from typing import Any, Final
 
 import msgspec
@@ -17,7 +18,7 @@ import msgspec
 from swarm.content.file_archive import Action, Entry, Stored
 from swarm.content.file_uses import TaskUses
 from swarm.content.layout import CODE_LAYER, ORIGINALS_LAYER, Layout
-from swarm.content.offered_files import Seen, Versions
+from swarm.content.offered_files import Opening, Seen, Versions
 from swarm.content.signed_pickles import sign_pickle
 from swarm.functions.fetching.predictions import MAX_ARGUMENT_BYTES
 from swarm.functions.file_events import UNOBSERVED
@@ -37,21 +38,23 @@ class FetchingView(View):
 
     def __init__(self, layout: Layout, prefix: str, result_key: str) -> None:
         self._result_key: Final = result_key
-        self._has_written: Callable[[], bool] = lambda: False  # a keeper has no supervisor, and changes nothing
+        self._state: Any = SimpleNamespace(has_written=False)  # a keeper has no supervisor, and changes nothing
         self._calls: dict[int, Versions] = {}
+        self._opened: dict[int, dict[bytes, Opening]] = {}
+        self._holds_files = False
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
-    def attach(
-        self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], has_written: Callable[[], bool]
-    ) -> None:
+    def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], state: Any) -> None:
+        """Begin to use a supervisor, given the ``State`` that it shares with this process."""
         self._call_mirror = call_mirror
+        self._state = state
         self.recorder.is_shared = is_shared
         self._unshared.is_fetched = is_shared
-        self._has_written = self._unshared.has_written = has_written
+        self._unshared.has_written = self._has_written
 
     def begin_task(self, submitted_ns: int, arguments: Sequence[bytes]) -> None:
         arguments = [data if len(data) <= MAX_ARGUMENT_BYTES else b"" for data in arguments]
-        self._call_mirror("begin_task", submitted_ns, arguments)
+        self._holds_files = self._call_mirror("begin_task", submitted_ns, arguments)
 
     @contextlib.contextmanager
     def record_changes(self, index: int | None, arguments: Arguments) -> Iterator[None]:
@@ -60,8 +63,11 @@ class FetchingView(View):
                 yield
         finally:
             keys = self.recorder.list_last_keys()
-            versions = self._call_mirror("end_call", keys) if keys or self._has_written() else {}
+            is_used = bool(keys) or self._has_written()
+            opened = self._call_mirror("list_opened") if is_used or self._holds_files else {}
+            versions = self._call_mirror("end_call", keys) if is_used else {}
             if index is not None:
+                self._opened[index] = opened
                 self._calls[index] = versions
 
     def report_versions(self, uses: TaskUses | None) -> None:
@@ -69,8 +75,9 @@ class FetchingView(View):
 
         Their signature shows the caller that the changes come from a host that it still trusts.
         """
-        seen = Seen(self._call_mirror("describe", set(uses.iter_all_keys() if uses else ())), self._calls)
+        seen = Seen(self._call_mirror("describe", set(uses.iter_all_keys() if uses else ())), self._calls, self._opened)
         self._calls = {}
+        self._opened = {}
         data = sign_pickle(msgspec.msgpack.encode(seen), self._result_key)
         self._save([Stored(Entry(os.fsencode(ORIGINALS_LAYER), Action.SEEN, len(data)), io.BytesIO(data))], 0, 0)
 
@@ -93,6 +100,18 @@ class FetchingView(View):
         importlib.invalidate_caches()  # they have the listings of the empty directories
         self._unshared.discard_changes()
 
+    def _has_written(self) -> bool:
+        return bool(self._state.has_written)
+
+    @contextlib.contextmanager
+    def _pause(self) -> Iterator[set[str]]:
+        self._state.is_undoing = True
+        try:
+            with super()._pause() as paths:
+                yield paths
+        finally:
+            self._state.is_undoing = False
+
     def _copy_layers(self) -> None:
         """Create only directories, because a keeper cannot restore the files that a job replaces."""
         for path in self.layout.list_code_files():
@@ -109,6 +128,11 @@ class FetchingView(View):
         self._find_open(stamps)
         paths = {path for path, _ in stamps.items() - self._stamps.items()}
         return paths | (self.recorder.list_written() & stamps.keys())
+
+    def _undo(self, changes: Sequence[Entry]) -> None:
+        if modes := {entry.path: entry.mode for entry in changes if entry.action is Action.DIRECTORY}:
+            self._call_mirror("note_directories", modes)
+        super()._undo(changes)
 
     def _keep(self, paths: Iterable[str]) -> None:
         self._call_mirror("keep_changes")

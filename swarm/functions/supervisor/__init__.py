@@ -16,6 +16,9 @@ This is no security boundary: it runs inside the sandbox, and a thread can chang
 ``client.Supervisor`` is the interface. In the supervisor's process, ``server`` gets system calls from ``tracing``, and
 passes them to ``files``, ``commands`` and ``sockets``. Those add to the ``record``. ``surroundings`` says what belongs
 to the machine. On an added host, ``fetches`` first provides the files that a system call is about to use.
+
+A *fault* is trouble of the host's own that may have damaged a call's files, so the call fails there. ``disks`` and
+``jobs`` look for two kinds.
 """
 
 __all__: list[str] = []

@@ -10,6 +10,7 @@ import os
 import pickle
 import signal
 import socket
+import time
 from threading import get_native_id
 from types import FrameType
 from typing import Any, Final
@@ -17,10 +18,10 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.environment import Clearance, Kind, Supervision
-from swarm.functions.supervisor.files import Listener, Uses
+from swarm.functions.supervisor.files import Listener
 from swarm.functions.supervisor.memory import REQUEST_PREFIX, STOP_SIGNAL, Memory, Role
 from swarm.functions.supervisor.record import Finding
-from swarm.functions.supervisor.server import Server
+from swarm.functions.supervisor.server import CallRecord, Server
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.supervisor.system_calls import build_filter
 from swarm.functions.supervisor.tracing import Stop, Tracer, install_filter, permit_tracer
@@ -28,6 +29,11 @@ from swarm.functions.wrappers import get_package
 from swarm.process.platform import set_process_name
 
 __all__: list[str] = []
+
+
+#: A job gets this long to end after its call. It may have just been told to.
+_JOB_GRACE_S: Final = 1.0
+_JOB_INTERVAL_S: Final = 0.02
 
 
 class CallStopped(BaseException):
@@ -114,10 +120,19 @@ class Supervisor:
         refusal: str | None = self._ask("get_refusal")[0] if self.state.is_stopped else None
         return refusal
 
-    def take_uses(self) -> tuple[Uses, list[str]]:
-        """Return what has happened to shared paths since the last request, and the names of the started programs."""
-        uses, programs = self._ask("take_uses")
-        return uses, programs
+    def end_jobs(self) -> None:
+        """Wait briefly for the background jobs of a call, and kill the rest, which is a fault."""
+        deadline = time.monotonic() + _JOB_GRACE_S
+        while self.state.has_forked and self._ask("has_jobs")[0]:
+            if time.monotonic() > deadline:
+                _send("end_jobs")
+                return
+            time.sleep(_JOB_INTERVAL_S)
+
+    def end_call(self) -> CallRecord:
+        """Return what has happened since the last request."""
+        record: CallRecord = self._ask("end_call")
+        return record
 
     def end_task(self) -> tuple[list[Finding], Supervision]:
         findings, supervision = self._ask("end_task")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from swarm.content.environment import SYSTEM_PATH, Kind
@@ -21,9 +21,10 @@ _VARIABLE: Final = re.compile(r"(?:(?i:env(?:iron)?)(?:\.get)?[\s.(\[{'\"]{1,2}|
 
 
 class Commands:
-    """The programs in a record."""
+    """The programs in a record. ``on_script`` gets the text of each script that one of them reads."""
 
-    def __init__(self, surroundings: Surroundings, record: Record) -> None:
+    def __init__(self, surroundings: Surroundings, record: Record, on_script: Callable[[str], None]) -> None:
+        self._on_script: Final = on_script
         self._surroundings: Final = surroundings
         self._record: Final = record
         #: A search tries one directory after another, so it has failed only if the name is never found.
@@ -74,7 +75,9 @@ class Commands:
                 self._module_directories[pid].remove(path)
                 self._searching[pid] = path
             elif self._surroundings.locate(path) is not Zone.MACHINE and not self._surroundings.is_installed(path):
-                self._note_variables(read_script(path))
+                script = read_script(path)
+                self._note_variables(script)
+                self._on_script(script)
         return False
 
     def take_started(self) -> list[str]:

@@ -37,7 +37,7 @@ class Fetches:
     ) -> list[str]:
         """Make a system call's paths ready, and return the caller's links on the way. This may raise ``Refused``."""
         operands = [(operation, _OWN_PROCESS.sub(f"/proc/{thread}", path)) for operation, path in operands]
-        if role == Role.WORKER and not self._is_search(*operands[0]):
+        if role == Role.WORKER and (self._record.state.is_undoing or not self._is_search(*operands[0])):
             return []
         for operation, path in operands:
             if operation not in READING and "/__pycache__" not in path and path != os.devnull:
@@ -65,7 +65,7 @@ class Fetches:
     def _prepare(
         self, name: str, operands: Sequence[tuple[Operation, str]], role: int, *, is_command: bool
     ) -> list[str]:
-        if name.startswith("rename"):
+        if name.startswith("rename") and len(operands) > 1:
             self._mirror.prepare_move(*(path for _, path in operands))
             return []
         links = []
@@ -90,4 +90,6 @@ class Fetches:
         if isinstance(error, Withheld):
             self._record.add(Kind.REFUSED, f"{name}: {error}")
         else:
-            self._record.add(Kind.UNFETCHED, f"{name}: {getattr(error, 'strerror', None) or error}")
+            cause = f"{name}: {getattr(error, 'strerror', None) or error}"
+            self._record.add(Kind.UNFETCHED, cause)
+            self._record.add_fault(f"a file did not reach its host ({cause})")

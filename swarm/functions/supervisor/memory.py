@@ -38,6 +38,8 @@ class State(ctypes.Structure):
         is_stopped: The call has been stopped, and the process can have no further lasting effect.
         has_handles: Calls have opened files or connections through which later ones may have lasting effects.
         has_written: A process that fetches files has changed some path. Until then, calls leave nothing to find.
+        is_undoing: The view is recording or undoing changes, so its files must not be updated.
+        has_forked: The running call has started a thread or a process.
     """
 
     _fields_ = (
@@ -47,6 +49,8 @@ class State(ctypes.Structure):
         ("is_stopped", ctypes.c_bool),
         ("has_handles", ctypes.c_bool),
         ("has_written", ctypes.c_bool),
+        ("is_undoing", ctypes.c_bool),
+        ("has_forked", ctypes.c_bool),
     )
 
 

@@ -37,6 +37,7 @@ class Record:
         clearance: None if the task's calls cannot run elsewhere, and so are never stopped.
         sources: Each yields findings that later system calls could still make void, such as a search for a program.
         refusal: What a guarded import has tried to do.
+        fault: The first fault of the running call.
     """
 
     def __init__(self, state: State) -> None:
@@ -44,6 +45,7 @@ class Record:
         self.clearance: Clearance | None = None
         self.sources: Final[list[Callable[[], Iterable[Finding]]]] = []
         self.refusal: str | None = None
+        self.fault: str | None = None
         self._findings: Final[dict[tuple[Kind, str], int]] = {}
         #: The findings that the caller has not cleared. They outlast their task, as a cached default may.
         self._doubts: Final[set[int]] = set()
@@ -60,6 +62,9 @@ class Record:
     def add(self, kind: Kind, name: str) -> None:
         if len(self._findings) <= MAX_OBSERVATIONS:  # one more makes the report partial
             self._findings.setdefault((kind, name), self.state.call)
+
+    def add_fault(self, cause: str) -> None:
+        self.fault = self.fault or cause
 
     def doubt(self, kind: Kind, name: str) -> None:
         if kind not in _HINTS and len(self._doubts) <= MAX_OBSERVATIONS:

@@ -12,19 +12,24 @@ import signal
 import struct
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from swarm.content.environment import Clearance, Kind, Supervision
+from swarm.content.layout import find_root
 from swarm.functions.file_events import READING, WRITING_FLAGS, Operation, decode_flags
 from swarm.functions.supervisor.commands import Commands
+from swarm.functions.supervisor.disks import Disks
 from swarm.functions.supervisor.fetches import Fetches
 from swarm.functions.supervisor.files import Event, Files, Uses
+from swarm.functions.supervisor.interpreters import iter_interpreters
+from swarm.functions.supervisor.jobs import Jobs
 from swarm.functions.supervisor.memory import REQUEST_PREFIX, STOP_SIGNAL, Memory, Role
 from swarm.functions.supervisor.privileged import is_privileged, start_helper
 from swarm.functions.supervisor.record import Finding, Record, Refused, list_handles
 from swarm.functions.supervisor.sockets import Sockets
+from swarm.functions.supervisor.statuses import Statuses, StatusUses
 from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.supervisor.system_calls import WRITES, Operand, SystemCall
 from swarm.functions.supervisor.tracing import Stop, Tracer, is_link
@@ -39,9 +44,20 @@ _RELATIVE_TO_PROCESS: Final = ("/proc/", "/dev/fd/", "/dev/std")
 _CREATING: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: These act on a link itself, and may change where other paths lead.
 _RELINKING: Final = frozenset({Operation.LINK, Operation.MOVE, Operation.REMOVE})
+_FREEING: Final = frozenset({Operation.REMOVE, Operation.REPLACE, Operation.TRUNCATE})
+_DELETED: Final = " (deleted)"
 _SIGNAL_INTERVAL_S: Final = 0.2
 #: Compiled code may try a refused operation for ever.
 _STOP_TIMEOUT_S: Final = 60.0
+
+
+class CallRecord(NamedTuple):
+    """What has happened to shared paths during a call, the names of its programs, and its fault."""
+
+    uses: Uses
+    programs: list[str]
+    statuses: StatusUses
+    fault: str | None
 
 
 class Server:
@@ -54,11 +70,18 @@ class Server:
         self._surroundings: Final = surroundings
         self._record: Final = Record(memory.state)
         self._files: Final = Files(surroundings, self._record)
-        self._commands: Final = Commands(surroundings, self._record)
+        self._statuses: Final = Statuses()
+        self._commands: Final = Commands(surroundings, self._record, self._statuses.note_script)
         self._sockets: Final = Sockets(surroundings, self._record)
         self._fetches: Final = Fetches(surroundings, self._record, self._list_open)
         self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
+        self._disks: Final = Disks(self._record.add_fault)
+        self._jobs: Final = Jobs(pid)
+        self._has_killed = False
+        self._returns_files: Final = surroundings.view is not None and bool(surroundings.view.layout.shared)
+        if self._returns_files:
+            self._tracer.on_fork = self._note_fork
 
     def serve(self) -> None:
         for thread in self._tracer.iter_stopped():
@@ -89,8 +112,29 @@ class Server:
     def get_refusal(self) -> tuple[str | None]:
         return (self._record.refusal,)
 
-    def take_uses(self) -> tuple[Uses, list[str]]:
-        return self._files.take_uses(), self._commands.take_started()
+    def has_jobs(self) -> tuple[bool]:
+        return (bool(self._jobs.find()),)
+
+    def end_jobs(self) -> None:
+        """Kill a call's jobs. If it has tried that itself, as after a timeout, it probably wants no output of them."""
+        for pid, name in self._jobs.find().items():
+            cause = f"it left a job running in the background ({name})"
+            if self._has_killed:
+                self._record.add(Kind.UNOBSERVED, cause)
+            else:
+                self._record.add_fault(cause)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+    def end_call(self) -> CallRecord:
+        self._disks.end_call()
+        for path in self._jobs.iter_written():
+            self._note_late_write(path)
+        self._jobs.started.clear()
+        self._has_killed = self._memory.state.has_forked = False
+        fault = self._record.fault
+        self._record.fault = None
+        return CallRecord(self._files.take_uses(), self._commands.take_started(), self._statuses.take(), fault)
 
     def call_mirror(self, method: str, arguments: str) -> tuple[object]:
         return (self._fetches.call(method, pickle.loads(bytes.fromhex(arguments))),)  # noqa: S301 -- from its client
@@ -101,6 +145,15 @@ class Server:
         self._commands.end_task()
         self._sockets.end_task()
         return findings + self._files.end_task(), supervision
+
+    def _note_late_write(self, path: str) -> None:
+        if path.startswith("/") and not path.endswith(_DELETED) and self._surroundings.is_shared(path):
+            self._record.add(Kind.UNOBSERVED, f"a process writes {self._surroundings.shorten(path)} after its call")
+
+    def _note_fork(self, child: int) -> None:
+        if self._memory.roles[self._pid] != Role.LIBRARY:
+            self._jobs.started.add(child)
+            self._memory.state.has_forked = True
 
     def _handle(self, stop: Stop) -> None:
         try:
@@ -141,12 +194,16 @@ class Server:
         operands = []
         for operand in call.operands:
             path = _read_path(stop, operand)
-            if not path.startswith("/") or (path.startswith(self._surroundings.libraries) and len(call.operands) == 1):
+            if path.startswith(self._surroundings.libraries) and len(call.operands) == 1:
                 return
-            events = _list_events(stop, call.name, operand, path, is_library=False)
-            operands.append((events[0].operation, path))  # a change precedes a read
-        is_command = self._is_descendant(stop.thread)
-        for link in self._fetches.prepare(call.name, operands, stop.thread, role, is_command=is_command):
+            if path.startswith("/"):
+                events = _list_events(stop, call.name, operand, path, is_library=False)
+                operands.append((events[0].operation, path))  # a change precedes a read
+        if operands:
+            self._prepare(call.name, operands, stop.thread, role)
+
+    def _prepare(self, name: str, operands: list[tuple[Operation, str]], thread: int, role: int) -> None:
+        for link in self._fetches.prepare(name, operands, thread, role, is_command=self._is_descendant(thread)):
             self._files.note(Event(Operation.TEST, link))
 
     def _list_open(self) -> set[str]:
@@ -165,7 +222,11 @@ class Server:
         assert call is not None  # noqa: S101
         if call.name == "ptrace":
             self._record.add(Kind.UNOBSERVED, "it ran a debugger, which cannot attach to a supervised process")
+        elif call.name == "fallocate":
+            if self._returns_files:
+                self._disks.check_allocation(f"/proc/{stop.thread}/fd/{stop.get_integer(0)}", sum(stop.arguments[2:4]))
         elif call.name == "kill":
+            self._has_killed |= bool(stop.get_integer(1))
             if stop.get_integer(1) and self._is_other_program(stop.get_integer(0)):
                 self._record.protect("send a signal to another program")
                 self._record.add_effect()
@@ -191,15 +252,44 @@ class Server:
         path = self._resolve(path, follows_link=not (operation in _RELINKING or name.startswith("rename")))
         is_command = not is_library and self._is_descendant(stop.thread)
         self._files.note_bytecode(operation, path, may_be_import=is_command or is_library)
-        for event in _list_events(stop, name, operand, path, is_library=is_library):
+        events = _list_events(stop, name, operand, path, is_library=is_library)
+        self._note_copy(stop, name, events[0], is_command=is_command)
+        for event in events:
             if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
                 self._files.note(event)
+
+    def _note_copy(self, stop: Stop, name: str, event: Event, *, is_command: bool) -> None:
+        """Note what matters only if the process has copies of the caller's files."""
+        surroundings = self._surroundings
+        if surroundings.view is None or not self._returns_files:
+            return
+        if event.operation in (Operation.TEST, Operation.SET_STATUS):
+            if surroundings.is_shared(event.path):
+                self._statuses.note(name, stop.arguments, event.path, stop.thread if is_command else None)
+        elif event.operation not in READING and event.path != os.devnull:
+            scratch = find_root(event.path, [surroundings.temporary, "/dev/shm"])  # noqa: S108 -- it is only examined
+            self._disks.note_write(scratch or surroundings.view.layout.directory)
+            if is_command and stop.thread not in self._jobs.started and self._memory.roles[self._pid] == Role.WORKER:
+                self._note_late_write(event.path)
+            if event.operation in _FREEING and os.path.isfile(event.path):
+                self._disks.check()
+
+    def _note_interpreters(self, thread: int, program: str, *, is_library: bool) -> None:
+        if self._surroundings.is_installed(program):
+            return
+        for path in iter_interpreters(program, os.readlink(f"/proc/{thread}/cwd")):
+            if self._surroundings.is_fetching:
+                self._prepare("execve", [(Operation.RUN, path)], thread, self._memory.roles[thread])
+            if not self._commands.note_search(path, is_library=is_library):
+                self._files.note(Event(Operation.RUN, os.path.realpath(path), is_library=is_library))
 
     def _note_start(self, stop: Stop, path: str, operand: Operand, *, is_library: bool) -> None:
         assert operand.path is not None  # noqa: S101
         if not is_library:
             arguments, variables = map(stop.read_texts, stop.arguments[operand.path + 1 : operand.path + 3])
             self._commands.note_start(stop.thread, path, arguments, variables)
+            self._statuses.note_start(stop.thread, path, arguments)
+        self._note_interpreters(stop.thread, path, is_library=is_library)
         if not self._surroundings.is_sandbox and is_privileged(path):
             self._note_unobserved(f"it ran {path}, which has privileges")
             if operand.path == 0:
@@ -207,6 +297,8 @@ class Server:
 
     def _note_unobserved(self, reason: str) -> None:
         self._record.add(Kind.UNOBSERVED, reason)
+        if self._surroundings.is_fetching:  # it may read placeholders, and its outputs are not found
+            self._record.add_fault(reason)
         if not self._surroundings.is_isolated:
             self._record.add_effect()
 
@@ -260,12 +352,17 @@ def _read_path(stop: Stop, operand: Operand) -> str:
     descriptor = _AT_FDCWD if operand.directory is None else stop.get_integer(operand.directory)
     if not path and (descriptor == _AT_FDCWD or operand.operation is Operation.TEST):
         return ""
-    base = os.readlink(
-        f"/proc/{stop.thread}/cwd" if descriptor == _AT_FDCWD else f"/proc/{stop.thread}/fd/{descriptor}"
-    )
-    if base.endswith(" (deleted)"):
-        return ""
+    link = f"/proc/{stop.thread}/cwd" if descriptor == _AT_FDCWD else f"/proc/{stop.thread}/fd/{descriptor}"
+    base = os.readlink(link)
+    if _is_deleted(link, base):  # only its parent can still be reached
+        first, _, rest = path.removeprefix("./").partition("/")
+        return f"{os.path.dirname(base)}/{rest}" if first == os.pardir else ""
     return f"{base}/{path}" if path else base
+
+
+def _is_deleted(link: str, target: str) -> bool:
+    """Return whether a link in ``/proc`` leads to a deleted file. The suffix may also be part of a name."""
+    return target.endswith(_DELETED) and not (os.path.exists(target) and os.path.samefile(link, target))
 
 
 def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_library: bool) -> list[Event]:

@@ -102,6 +102,7 @@ FILTERED: Final = (
     SystemCall("utimensat", 280, 88, _paths_at(Operation.SET_STATUS)),
     SystemCall("setxattr", 188, 5, _paths(Operation.SET_STATUS)),
     SystemCall("removexattr", 197, 14, _paths(Operation.SET_STATUS)),
+    SystemCall("fallocate", 285, 47),
     SystemCall("bind", 49, 200),
     SystemCall("connect", 42, 203),
     SystemCall("sendto", 44, 206),

@@ -9,7 +9,7 @@ import mmap
 import os
 import signal
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from swarm.functions.supervisor.system_calls import ARCHITECTURE, BY_NUMBER, IS_ARM
@@ -24,6 +24,7 @@ _SECCOMP_SET_MODE_FILTER: Final = 1
 _SECCOMP_FILTER_FLAG_SPEC_ALLOW: Final = 4
 _PTRACE_CONT: Final = 7
 _PTRACE_SYSCALL: Final = 24
+_PTRACE_GETEVENTMSG: Final = 0x4201
 _PTRACE_GETREGSET: Final = 0x4204
 _PTRACE_SETREGSET: Final = 0x4205
 _PTRACE_SEIZE: Final = 0x4206
@@ -144,12 +145,14 @@ class Tracer:
     Attributes:
         threads: Those that are alive.
         is_stepping: Threads also stop at the system calls that the filter allows.
+        on_fork: Gets each new thread or process, before its parent continues.
     """
 
     def __init__(self, pid: int) -> None:
         _check(_libc.ptrace(_PTRACE_SEIZE, pid, 0, _OPTIONS))
         self.threads: Final = {pid}
         self.is_stepping = False
+        self.on_fork: Callable[[int], None] = lambda _: None
 
     def iter_stopped(self, pid: int = -1) -> Iterator[int]:
         """Yield each thread that has stopped at a system call, and then resume it, until no thread is left."""
@@ -167,6 +170,9 @@ class Tracer:
                     _libc.ptrace(_PTRACE_LISTEN, thread, 0, 0)
                 elif event:
                     self.threads.add(thread)
+                    child = ctypes.c_ulong()
+                    if event != _EVENT_STOP and not _libc.ptrace(_PTRACE_GETEVENTMSG, thread, 0, ctypes.byref(child)):
+                        self.on_fork(child.value)
                     self._resume(thread)
                 else:
                     self._resume(thread, number)

@@ -1,0 +1,68 @@
+"""The search for the background jobs of a call. Their later outputs would be lost, or count as another call's.
+
+A server that waits for the next call's request, on a pipe or a socket, is not a job.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from swarm.functions.supervisor.record import list_handles
+
+__all__: list[str] = []
+
+
+class Jobs:
+    """The descendants of a process.
+
+    Attributes:
+        started: The threads and processes that the running call has started.
+    """
+
+    def __init__(self, pid: int) -> None:
+        self.started: Final[set[int]] = set()
+        self._pid: Final = pid
+        self._inherited: Final = set(list_handles(pid, with_read_only=True))
+
+    def find(self) -> dict[int, str]:
+        """Return the name of each job, by its process ID."""
+        jobs = {}
+        for pid, name in self._iter_running():
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has just ended
+                if not self._is_server(pid):
+                    jobs[pid] = name
+        return jobs
+
+    def iter_written(self) -> Iterator[str]:
+        """Yield what the remaining processes have open for writing, even if they are servers."""
+        for pid, _ in self._iter_running():
+            with contextlib.suppress(PermissionError):
+                yield from set(list_handles(pid)).difference(list_handles(self._pid))
+
+    def _iter_running(self) -> Iterator[tuple[int, str]]:
+        for pid in self.started:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                status = _read_status(pid)
+                is_process = int(status["Tgid"]) == pid and int(status["TracerPid"]) == os.getpid()
+                if is_process and not status["State"].startswith(("X", "Z")):
+                    yield pid, status["Name"]
+
+    def _is_server(self, pid: int) -> bool:
+        """Return whether a process, or one of the call's that has started it, can get requests."""
+        pipes = {handle for handle in list_handles(self._pid) if handle.startswith("pipe:")}
+        while pid in self.started:
+            with contextlib.suppress(PermissionError):  # it has made itself unreadable
+                handles = set(list_handles(pid, with_read_only=True)) - self._inherited
+                if handles & pipes or any(handle.startswith("socket:") for handle in handles):
+                    return True
+            pid = int(_read_status(pid)["PPid"])
+        return False
+
+
+def _read_status(pid: int) -> dict[str, str]:
+    lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
+    return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}

@@ -1,0 +1,235 @@
+"""Calls that could lose data on a host. Each case has its own directory, and prints one line of JSON."""
+
+import ctypes
+import fcntl
+import glob
+import json
+import mmap
+import os
+import shutil
+import sqlite3
+import stat
+import subprocess
+import sys
+import threading
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+created = set()
+
+
+def attempt(function, *arguments):
+    future = pool.submit(function, *arguments)
+    return f"failed: {future.exception()}" if future.exception() else future.result()
+
+
+def shell(top, command):
+    return subprocess.getoutput(f"cd {top} && {command}")
+
+
+def count_rows(path):
+    with closing(sqlite3.connect(path)) as database:
+        return database.execute("select count(*) from t").fetchone()[0]
+
+
+def case_open_database(top):
+    with closing(sqlite3.connect(top / "a.db")) as database:
+        database.executescript("pragma journal_mode=wal; create table t (x); insert into t values (1)")
+        database.execute("pragma wal_checkpoint(truncate)")
+        outcome = attempt(count_rows, top / "a.db")
+        other = [sys.executable, "-c", f"import sqlite3, sys; sqlite3.connect('{top}/a.db').executescript(sys.argv[1])"]
+        for number in (2, 4):
+            database.executescript(f"insert into t values ({number})")
+            subprocess.run([*other, f"insert into t values ({number + 1})"], check=True)
+    return outcome, count_rows(top / "a.db")
+
+
+def case_open_log(top):
+    with open(top / "log", "a", buffering=1) as log:
+        appended = attempt(shell, top, "echo call >> log")
+        outcome = attempt(shell, top, "mv log log.1")
+        log.write("program\n")
+    return outcome, [appended, shell(top, "grep -r .")]
+
+
+def case_held_lock(top):
+    with open(top / "lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        return attempt(shell, top, "flock -n lock rm lock"), os.listdir(top)
+
+
+def case_free_lock(top):
+    (top / "lock").touch()
+    inode = (top / "lock").stat().st_ino
+    return attempt(shell, top, ": > lock"), (top / "lock").stat().st_ino == inode
+
+
+def keep_newest(top):
+    for old in sorted(glob.glob(f"{top}/*"), key=os.path.getctime)[:-1]:
+        os.remove(old)
+
+
+def case_newest_file(top):
+    shell(top, "touch m z c a k")
+    return attempt(keep_newest, top), len(os.listdir(top))
+
+
+def prune_directories(top, command):
+    shell(top, "for one in m z c a k; do mkdir $one; echo > $one/data; done")
+    return attempt(shell, top, command), len(os.listdir(top))
+
+
+def case_newest_directory(top):
+    return prune_directories(top, "ls -t | tail -n +2 | xargs rm -r")
+
+
+def case_newer_directory(top):
+    return prune_directories(top, "if [ m -nt z ]; then rm -r z; else rm -r m; fi")
+
+
+def case_unknown_program(top):
+    return prune_directories(top, "rm -r $(perl -e 'print((sort { -C $a <=> -C $b } glob q(*))[-1])')")
+
+
+def case_recent_files(top):
+    return prune_directories(top, "find -type f -cmin -5 -delete")
+
+
+def case_harmless_removals(top):
+    shell(top, "mkdir by-time old; touch -d 2001-01-01 by-time/a; touch by-time/b old/a 1.tmp e f; echo a | tee b c d")
+    command = "gzip b; sed -i s/a/b/ c; echo new > d; rm -r old *.tmp; cd by-time; ls -t | tail -n +2 | xargs rm"
+    command = f"for one in b c e; do [ -s $one ] || rm $one; done; test -e f; {command}"
+    return attempt(shell, top, command), shell(top, "echo * */*; cat c d")
+
+
+def case_mapped_file(top):
+    (top / "state").write_text("0")
+    values = []
+    with open(top / "state", "r+b") as file, mmap.mmap(file.fileno(), 0) as state:
+        for value in "12345":
+            state[:] = value.encode()
+            values.append(attempt(shell, top, "cat state"))
+    return "", values
+
+
+def fill_disk(top):
+    ballast_bytes = shutil.disk_usage(top).free - 2_500_000
+    assert ballast_bytes < 10**9, "this needs the host's small disk"
+    shell(top, f"fallocate -l {ballast_bytes} ballast; dd if=/dev/zero of=data bs=1000000 count=4; rm ballast")
+
+
+def case_full_disk(top):
+    return attempt(fill_disk, top), os.listdir(top)
+
+
+def read_new_global(_top):
+    return FIRST_USED_LATE
+
+
+FIRST_USED_LATE = ""
+
+
+def case_second_function(top):
+    (top / "a").write_text("a")
+    attempt(os.remove, top / "a")
+    return attempt(read_new_global, top), os.listdir(top)
+
+
+def list_modes(top):
+    return {str(path.relative_to(top)): f"{stat.S_IMODE(path.stat().st_mode):o}" for path in top.rglob("*")}
+
+
+def case_private_directory(top):
+    shell(top, "mkdir -m 700 in; mkdir -m 750 in/group")
+    attempt(shutil.copytree, top / "in", top / "copy")
+    return attempt(shell, top, "cp -r in/group group; mkdir -m 555 sealed"), list_modes(top)
+
+
+def case_modes(top):
+    shell(top, "touch a b c d; chmod 666 a; chmod 600 b")
+    return attempt(shell, top, "chmod 644 a b; chmod 640 c; chmod 755 d; cp a e; touch f; mkdir g"), list_modes(top)
+
+
+def case_deleted_suffix(top):
+    shell(top, "mkdir -p 'in/mail (deleted)'; echo a > 'in/mail (deleted)/a'")
+    attempt(shutil.copytree, top / "in", top / "copy")
+    return attempt(shell, top, "cd in/mail*; cp a b"), shell(top, "cat copy/*/a in/*/b")
+
+
+def link_unnamed(top):
+    with open(os.open(top, os.O_TMPFILE | os.O_WRONLY), "w") as file:
+        file.write("data")
+        if ctypes.CDLL(None).linkat(file.fileno(), b"", -100, bytes(top / "a"), 0x1000):  # it needs Linux 6.10
+            (top / "a").write_text("data")
+    return ""
+
+
+def case_unnamed_file(top):
+    return attempt(link_unnamed, top), shell(top, "cat a")
+
+
+def case_background_job(top):
+    return attempt(os.system, f"(echo start; tail -f /dev/null; echo end) > {top}/a &"), os.listdir(top)
+
+
+def start_server():
+    created.add(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+    return ""
+
+
+def case_server(_top):
+    return attempt(start_server), None
+
+
+def copy_unobserved(top):
+    os.listdir(top)
+    with open(top / "copy", "wb", buffering=0) as copy:
+        if not (pid := os.fork()):
+            ctypes.CDLL(None).prctl(4, 0, 0, 0, 0)  # PR_SET_DUMPABLE
+            copy.write((top / "a").read_bytes())
+            os._exit(0)
+        os.waitpid(pid, 0)
+
+
+def case_unreadable_process(top):
+    (top / "a").write_text("data")
+    return attempt(copy_unobserved, top), os.listdir(top)
+
+
+def case_own_interpreter(top):
+    shell(top, "cp /bin/sh tool; printf '#!./tool\necho ran' > script; chmod +x script")
+    return attempt(shell, top, "./script > a"), shell(top, "cat a")
+
+
+def case_index(top):
+    outcome = attempt(shell, top, "echo > x.bam; until [ x.bai -nt x.bam ]; do echo > x.bai; done")
+    return outcome, os.path.getmtime(top / "x.bai") > os.path.getmtime(top / "x.bam")
+
+
+def case_hard_links(top):
+    shell(top, "touch a; ln a b")
+    attempt(os.path.samefile, top / "a", top / "b")
+    return "", None
+
+
+def build(path):
+    if path.parent not in created:
+        created.add(path.parent)
+        path.parent.mkdir(parents=True, exist_ok=True)
+    return shell(".", f"echo > {path}")
+
+
+def case_remembered_directory(top):
+    outcomes = pool.map(build, [top / f"build/lib/{name}" for name in "abc"], chunksize=3)
+    return "".join(outcomes), sorted(os.listdir(top / "build/lib"))
+
+
+if __name__ == "__main__":
+    os.umask(0o002)
+    with ProcessPoolExecutor(2) as pool:
+        for name in sys.argv[1:]:
+            directory = Path("out", name)
+            directory.mkdir(parents=True)
+            print(json.dumps([name, globals()[f"case_{name}"](directory)]), flush=True)

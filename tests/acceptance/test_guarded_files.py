@@ -1,0 +1,115 @@
+"""An added host loses no data. All cases share one host and two runs."""
+
+import json
+import subprocess
+
+import pytest
+
+from harness.lab_hosts import open_lab
+from harness.lab_hosts.caller import add_host, count_calls, create_caller
+
+pytestmark = [pytest.mark.slow, pytest.mark.superuser, pytest.mark.xdist_group("guarded_files")]
+
+IN_USE = "a process here has locked, or has open for writing"
+GUESSED = "by times that differ on workers"
+#: The cause with which each call fails if it cannot move, and what the program then finds.
+FIXED = {
+    "second_function": ("", []),
+    "open_database": (IN_USE, 5),
+    "open_log": (IN_USE, ["", "log:call\nlog:program"]),
+    "held_lock": (IN_USE, ["lock"]),
+    "free_lock": ("", True),
+    "harmless_removals": ("", "b.gz by-time c d f by-time/b\nb\nnew"),
+    "mapped_file": ("", list("12345")),
+    "private_directory": (
+        "",
+        {"in": "700", "in/group": "750", "copy": "700", "copy/group": "750", "group": "750", "sealed": "555"},
+    ),
+    "modes": ("", {"a": "644", "b": "644", "c": "640", "d": "755", "e": "644", "f": "664", "g": "775"}),
+    "deleted_suffix": ("", "a\na"),
+    "unnamed_file": ("", "data"),
+    "server": ("", None),
+    "own_interpreter": ("", "ran"),
+    "index": ("", True),
+    "remembered_directory": ("", ["a", "b", "c"]),
+    "newest_file": (GUESSED, 5),
+    "newest_directory": (GUESSED, 5),
+    "newer_directory": (GUESSED, 5),
+    "unknown_program": (GUESSED, 5),
+    "recent_files": (GUESSED, 5),
+    "full_disk": ("No space left on device", []),
+    "background_job": ("left a job running in the background", []),
+    "unreadable_process": ("a system call could not be examined", ["a"]),
+}
+#: The cause for which the host's attempt is refused, and the output of every call.
+MOVABLE = {
+    "database": (IN_USE, "1"),
+    "mapped": (IN_USE, "a"),
+    "locked": (IN_USE, "a"),
+    "unread": ("a file that it has not read", ""),
+    "readers": ("", "a"),
+    "log": ("", ""),
+    "gzip": ("", "a"),
+    "rerun": ("", ""),
+}
+
+
+@pytest.fixture(scope="module")
+def caller(tmp_path_factory, needs_netns, needs_sandbox, needs_sshd):
+    directory = tmp_path_factory.mktemp("guarded")
+    with open_lab(directory / "lab") as lab:
+        host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
+        mount = ["mount", "-t", "tmpfs", "-o", "size=400m", "small", "/var/tmp"]
+        subprocess.run(["nsenter", f"--target={host.pid}", "--mount", "--root", *mount], check=True)
+        caller = create_caller(directory, lab.variables, files=0)
+        add_host(caller, "box")
+        yield caller
+
+
+def run_cases(caller, *arguments):
+    notices = caller.directory.with_name("notices")
+    done = caller.run("sh", "-c", 'exec swarm python --on box "$@" 2> "$0"', notices, *arguments)
+    assert done.returncode == 0, notices.read_text()
+    return dict(map(json.loads, done.stdout.splitlines())), " ".join(notices.read_text().split())
+
+
+@pytest.fixture(scope="module")
+def fixed(caller):
+    cases, notices = run_cases(caller, "--no-local", "guarded.py", "hard_links", *FIXED)
+    assert count_calls([notices])["box"] > len(FIXED), notices
+    assert "ran here" not in notices
+    return cases, notices
+
+
+@pytest.fixture(scope="module")
+def movable(caller):
+    return run_cases(caller, "guarded_lanes.py", *MOVABLE)[0]
+
+
+@pytest.mark.parametrize("case", FIXED)
+def test_a_call_that_cannot_move_is_right_or_fails_without_a_change(fixed, case):
+    cases, notices = fixed
+    cause, expected = FIXED[case]
+    outcome, found = cases[case]
+
+    assert found == expected
+    if cause:
+        assert str(outcome).startswith("failed")
+        assert cause in outcome
+    else:
+        assert outcome == ""
+        assert f"out/{case}" not in notices
+
+
+def test_two_names_of_one_file_do_not_go_unnoticed(fixed):
+    assert "hard links, which are copies on workers: out/hard_links/" in fixed[1]
+
+
+@pytest.mark.parametrize("case", MOVABLE)
+def test_a_call_runs_here_only_if_its_file_belongs_here(movable, case):
+    cause, output = MOVABLE[case]
+    outputs, was_helped, notice = movable[case]
+
+    assert outputs == [output]
+    assert was_helped == (not cause) == (not notice), notice
+    assert cause in notice

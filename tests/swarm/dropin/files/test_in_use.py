@@ -1,0 +1,115 @@
+"""Files that this machine's processes hold, and other changes that must not be applied silently."""
+
+import contextlib
+import fcntl
+import mmap
+import os
+import shutil
+import subprocess
+import sys
+import time
+
+import pytest
+
+from harness.tied import tied
+from swarm.content.file_archive import Action, Basis, Entry
+from swarm.content.manifest import Relayed
+from swarm.dropin.files.kept import KeptFiles
+from swarm.dropin.files.rules import build_layout
+from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.receiving.returned_files import Returned
+from swarm.dropin.resuming.records import identify
+from swarm.errors import SwarmError
+from swarm.process.holders import Hold, Holders, LsofSurvey
+from tests.swarm.dropin.files.test_returned import pack, receive
+from tests.swarm.dropin.files.test_sending import Root
+
+
+@pytest.fixture
+def path(tmp_path, new_program, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    path = tmp_path / "data/a"
+    path.parent.mkdir()
+    path.write_text("old")
+    return path
+
+
+@contextlib.contextmanager
+def hold_elsewhere(path, script):
+    command = tied(["sh", "-c", f"{script}; echo; read line", path])
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        process.stdout.readline()
+        yield
+
+
+def find_obstacle(path, entry):
+    return Returned(None, "task", Relayed(inline=entry), build_layout([str(path.parent)])).find_obstacle(0)
+
+
+@pytest.mark.parametrize("script", ["exec 3<>$0", "exec 3>>$0", "exec 3<$0; flock -s 3", "ln $0 $0.2; exec 3>>$0.2"])
+@pytest.mark.parametrize("action", [Action.DELETE, Action.FILE])
+def test_a_file_of_another_process_stays_until_that_has_closed_it(path, script, action):
+    entry = pack(path, b"", action, b"old")
+    with hold_elsewhere(path, script), pytest.raises(SwarmError, match="a process here has locked"):
+        receive([entry], [path.parent])
+    assert path.read_text() == "old"
+
+    receive([entry], [path.parent])
+    assert not path.exists() or not path.read_text()
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not shutil.which("lsof"), reason="this system has no lsof")
+def test_lsof_finds_a_writer(path):
+    with path.open("a"):
+        assert LsofSurvey().find(str(path), path.stat()) is Hold.STREAMING
+
+
+@pytest.mark.parametrize("read", [lambda path: Root().share(path.parent), lambda path: identify(bytes(path), 0)])
+def test_sending_or_recording_a_file_keeps_the_programs_lock(path, read):
+    with path.open("r+") as file:
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        read(path)
+        assert Hold.EXCLUSIVE_LOCK in Holders(time.monotonic_ns()).find(str(path))
+    assert Holders(time.monotonic_ns()).find(str(path)) is Hold.NONE
+
+
+def test_a_mapped_file_is_sent_again_for_each_map(path):
+    tracker = Tracker(build_layout([str(path.parent)]))
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        for number, content in enumerate([b"one", b"two", b"six"]):
+            memory[:] = content
+            assert str(path) in tracker.find_changes(number, ())
+            assert content in Root().share(path.parent)
+
+
+def test_a_worker_that_was_not_added_can_only_restrict_a_mode(path):
+    path.chmod(0o664)
+    receive([pack(path, b"old", old=b"old", mode=0o640, is_mode_chosen=True)], [path.parent])
+    assert path.stat().st_mode & 0o777 == 0o640
+    assert "gives others access" in find_obstacle(path, pack(path, b"old", old=b"old", is_mode_chosen=True)).cause
+
+
+def test_changing_one_of_several_hard_links_is_an_obstacle(path):
+    os.link(path, path.with_name("b"))
+    assert "hard links" in find_obstacle(path, pack(path, b"new", old=b"old")).cause
+
+
+def test_an_unread_file_is_deleted_only_if_its_call_cannot_move(path):
+    entry = pack(path, b"", Action.DELETE, b"old", basis=Basis.UNREAD)
+    assert "has not read" in find_obstacle(path, entry).cause
+    receive([entry], [path.parent])
+    assert not path.exists()
+
+
+def test_a_snapshots_header_is_that_of_earlier_releases():
+    assert Entry(b"/a", Action.FILE, 3, 4, 5).encode().hex() == "0000000f9bc4022f610003040500c000c2c2c0"
+
+
+@pytest.mark.slow
+def test_kept_copies_expire_although_no_later_program_keeps_one(path):
+    directory = KeptFiles().directory
+    os.utime(directory, (0, 0))
+    program = "from swarm.multiprocessing import Pool\nwith Pool(1) as pool: pool.apply(int)"
+    subprocess.run([sys.executable, "-c", program], cwd=path.parent, check=True)
+    assert not os.path.exists(directory)
