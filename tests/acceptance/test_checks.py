@@ -17,6 +17,7 @@ SHORT_FORMS = {
     "archive": ("--pages 20", ["kubo"]),
     "cluster": (f"root --slack {TEST_TIMEOUT_S}", ["netns", "postgres", "s3", "superuser"]),
     "dead_hosts": ("--hosts 18 --silent 0", ["netns"]),
+    "file_limits": ("full", ["netns", "sandbox", "sshd", "superuser"]),
     "flood": ("40 --together 8 --seed 1 --allow-growth", []),
     "internet": (f"wrong-key --limit {TEST_TIMEOUT_S}", ["netns"]),
     "kill_crawl": ("2 --products 100 --workers 1 --seed 1", []),
