@@ -107,6 +107,9 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
 @pytest.fixture(scope="session", autouse=True)
 def _fork_parsers() -> Iterator[None]:
     """Start the parsers' fork server before any test can count it among its own processes."""
+    if sys.platform != "linux":
+        yield
+        return
     fork_parsers()
     with running_parser_server() as address, pytest.MonkeyPatch.context() as patch:
         patch.setenv(SERVER_VARIABLE, address)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -40,7 +41,7 @@ class Service:
         if packages := self.list_missing_packages():
             return f"needs system packages: sudo apt-get install {' '.join(packages)}"
         if self.allows_user_namespace and os.geteuid() != 0:
-            return "needs namespaces: put scripts/dev/user_namespace before the command"
+            return "needs namespaces: scripts/dev/user_namespace .venv/bin/pytest -m netns"
         if self.needs_root and not self.allows_user_namespace and not _is_real_root():
             return "needs root"
         return None
@@ -88,4 +89,6 @@ def _is_installed(program: str) -> bool:
 
 def _is_real_root() -> bool:
     """Return whether this process can become another user. A user namespace maps only one ID."""
+    if sys.platform != "linux":
+        return os.geteuid() == 0
     return os.geteuid() == 0 and Path("/proc/self/uid_map").read_text().split()[2:] != ["1"]

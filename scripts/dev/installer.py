@@ -13,6 +13,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -21,7 +22,7 @@ CACHE = ROOT / (os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "t
 VENV = Path(os.path.normpath(ROOT / (os.environ.get("SWARM_VENV") or ".venv")))
 #: The versions of Python on which libp2p runs, newest first.
 PYTHONS = ("3.13", "3.12", "3.11")
-#: For the tests of sent code, which need libp2p and so never run on it themselves.
+#: The second Python for tests of sent code. It always differs from the suite's, which must support libp2p.
 OTHER_PYTHON = "3.14"
 #: Each lock is a superset of the previous one, so a larger environment also satisfies a smaller request.
 LOCKS = ("root", "demo", "dev")
@@ -257,6 +258,12 @@ def describe_environment(lock: str) -> str:
     return f"{ROOT} {lock} {digest}"
 
 
+def set_environment_aside() -> None:
+    """Rename the environment instead of deleting it, because the user may have added packages."""
+    old = VENV.rename(tempfile.mkdtemp(prefix=f"{VENV.name}.old-", dir=VENV.parent))
+    report(f"the earlier environment is now {old}; install any packages of your own again, then delete it")
+
+
 def create_environment(lock: str) -> None:
     base, python, log = choose_python(), VENV / "bin/python", VENV / "pip.log"
     (VENV / STAMP).unlink(missing_ok=True)
@@ -264,8 +271,9 @@ def create_environment(lock: str) -> None:
     # Without the activation script, which venv writes last, an earlier run was interrupted.
     if read_version(python) != version or not (VENV / "bin/activate").exists():
         with step(f"Python {version.split()[0]} in {VENV}", "set SWARM_VENV to a directory that you can write to"):
-            clear = ["--clear"] if (VENV / "pyvenv.cfg").exists() else []
-            run(base, "-I", "-m", "venv", "--without-pip", *clear, VENV, log=CACHE / "venv.log")
+            if (VENV / "pyvenv.cfg").exists() and read_version(python) != version:
+                set_environment_aside()
+            run(base, "-I", "-m", "venv", "--without-pip", VENV, log=CACHE / "venv.log")
     with step("build tools"):
         run(*find_pip(python), "install", "--no-compile", *FROM_LOCK, "locks/build.txt", log=log)
     index = os.environ.get("PIP_INDEX_URL") or read_output(python, "-m", "pip", "config", "get", "global.index-url")

@@ -17,11 +17,12 @@ from typing import Final, NoReturn
 
 import attrs
 
+from harness.checkout import list_project_files
 from harness.services.catalogue import SERVICES, add_server_directories
 from swarm.process.platform import count_cores
 
 CORES: Final = count_cores()
-#: Several times the CPU time from which a test should be marked ``slow``, so that a slow machine raises no alarm.
+#: Five times the threshold for ``slow``, to allow for slower machines.
 QUICK_TEST_LIMIT_S: Final = 1
 PROGRESS: Final = Path(".pytest_cache/passed")
 PYTEST_NO_TESTS: Final = 5
@@ -40,7 +41,7 @@ CI_CHECKS: Final = {
     "contract": "scripts/contract/test",
     "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
     "drop-ins on Python 3.13": (
-        "scripts/dev/newest_python -q --require-services -m 'not exhaustive' tests/swarm/dropin"
+        f"scripts/dev/newest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/dropin"
         " --ignore=tests/swarm/dropin/files --ignore=tests/swarm/dropin/hosts"
         " tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete"
     ),
@@ -80,7 +81,7 @@ PLANS: Final = {
     "quick": Plan(RUFF | STATIC_CHECKS, "not long and not hardhat", DEFAULT.options),
     "long": Plan(CI_CHECKS, "long and not exhaustive", BY_GROUP, tuple(SERVICES)),
     "exhaustive": Plan(RELEASE_CHECKS, "exhaustive", BY_GROUP, tuple(SERVICES)),
-    "all": Plan(RUFF | CI_CHECKS | RELEASE_CHECKS, "", BY_GROUP, tuple(SERVICES)),
+    "all": Plan(RUFF | RELEASE_CHECKS | CI_CHECKS, "", BY_GROUP, tuple(SERVICES)),
 }
 
 
@@ -122,11 +123,9 @@ def capture(command: str) -> subprocess.CompletedProcess[str]:
 
 def open_progress() -> Path:
     """Return the file that lists what has passed with exactly this code and this Python."""
-    listing = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
     digest = hashlib.sha256(sys.version.encode())
-    for name in sorted(listing.split(b"\0")):
-        if os.path.isfile(name):
-            digest.update(name + hashlib.sha256(Path(os.fsdecode(name)).read_bytes()).digest())
+    for file in list_project_files():
+        digest.update(bytes(file) + hashlib.sha256(file.read_bytes()).digest())
     path = PROGRESS / digest.hexdigest()
     if path.exists():
         print(f"continuing: {len(path.read_text().splitlines()):,} tests and checks have already passed", flush=True)
@@ -194,15 +193,18 @@ def main() -> None:
         group.add_argument(f"--{name}", dest="plan", action="store_const", const=name)
     options, arguments = parser.parse_known_args()
     plan = PLANS.get(options.plan, SELECTED if arguments else DEFAULT)
+    if arguments and options.plan == "all":
+        fail("--all runs everything, and takes no further arguments", "to select tests, leave it out")
     if arguments and plan.services:
-        plan = attrs.evolve(plan, checks={})  # the user wants particular tests, and these checks take minutes
+        print("running only tests, without the other checks, because there are arguments for pytest", flush=True)
+        plan = attrs.evolve(plan, checks={})
     is_ci = os.environ.get("CI") == "true"
     if is_ci and plan is DEFAULT:
         arguments.append(f"--cpu-limit={QUICK_TEST_LIMIT_S}")
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])
     add_server_directories()
     prepare_services(plan.services, may_install_packages=is_ci or options.plan == "all")
-    run_plan(plan, arguments, is_resumable=options.plan == "all" and not arguments)
+    run_plan(plan, arguments, is_resumable=options.plan == "all")
 
 
 if __name__ == "__main__":

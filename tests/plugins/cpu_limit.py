@@ -6,6 +6,9 @@ import sys
 import pytest
 from hypothesis import strategies
 
+#: Whichever test happens to come first pays for importing a library such as scikit-learn.
+IMPORT_ALLOWANCE_S = 10
+
 
 def pytest_addoption(parser):
     parser.addoption("--cpu-limit", type=float, metavar="SECONDS", help="fail a quick test that needs more CPU time")
@@ -25,8 +28,9 @@ def pytest_runtest_call(item):
     before_s = _read_cpu_s()
     result = yield
     used_s = _read_cpu_s() - before_s
-    # An import is paid for by whichever test happens to come first.
-    if used_s > limit_s and len(sys.modules) <= modules:
+    if len(sys.modules) > modules:
+        limit_s += IMPORT_ALLOWANCE_S
+    if used_s > limit_s:
         pytest.fail(f"used {used_s:.1f} s of CPU time: make it cheaper, or add @pytest.mark.slow", pytrace=False)
     return result
 

@@ -11,19 +11,25 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     if path := config.getoption("passed_file"):
-        config.pluginmanager.register(Progress(path))
+        # A process that replaces a crashed one must collect the same tests, although the file has grown since.
+        passed = config.workerinput["passed"] if hasattr(config, "workerinput") else set(path.read_text().splitlines())
+        config.pluginmanager.register(Progress(path, passed))
 
 
 class Progress:
-    def __init__(self, path):
+    def __init__(self, path, passed):
         self._path = path
+        self._passed = passed
         self._passed_call = None
+
+    @pytest.hookimpl(optionalhook=True)
+    def pytest_configure_node(self, node):
+        node.workerinput["passed"] = self._passed
 
     @pytest.hookimpl(wrapper=True)
     def pytest_collection_modifyitems(self, items):
         yield  # pytest-xdist adds groups to the IDs
-        passed = set(self._path.read_text().splitlines())
-        items[:] = [item for item in items if repr(item.nodeid) not in passed]
+        items[:] = [item for item in items if repr(item.nodeid) not in self._passed]
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_runtest_makereport(self, item):

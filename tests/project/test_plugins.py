@@ -83,9 +83,10 @@ def test_an_interrupted_run_continues_with_all_tests_that_have_not_passed(run_te
         def test_later(): ...
     """
     (tmp_path / "passed").touch()
-    run_tests(source, "--passed-file=passed")
-    outcomes, _ = run_tests(source, "--passed-file=passed")
-    assert outcomes == {"failed": "FAILED", "teardown": "ERROR", "killed": "PASSED", "later": "PASSED"}
+    first, _ = run_tests(source, "-n1", "--passed-file=passed")
+    outcomes, _ = run_tests(source, "-n1", "--passed-file=passed")
+    assert (first["killed"], first["later"]) == ("FAILED", "PASSED")
+    assert outcomes == {"failed": "FAILED", "teardown": "ERROR", "killed": "PASSED"}
 
 
 def test_a_costly_test_must_be_marked(run_tests):

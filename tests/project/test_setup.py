@@ -101,6 +101,16 @@ def test_setup_replaces_a_python_that_cannot_run_libp2p(venv: Path) -> None:
     assert f"{supported} -I -m venv" in (venv / "calls").read_text()
 
 
+def test_a_replaced_environment_keeps_the_users_packages(tmp_path: Path) -> None:
+    old = tmp_path / "environment"
+    for name in ("bin/python", "pyvenv.cfg", "lib/own_package.py"):
+        write_program(old / name, "3.14.0")
+    result = run(tmp_path, SWARM_VENV=str(old), PYTHON=str(write_program(tmp_path / "python")))
+    (kept,) = tmp_path.glob("environment.old-*")
+    assert (kept / "lib/own_package.py").exists()
+    assert f"the earlier environment is now {kept}" in result.stderr
+
+
 def test_downloaded_pip_must_match_the_lock(venv: Path) -> None:
     (venv / "pip-1.whl").unlink()
     version = (ROOT / "locks/build.txt").read_text().partition("\npip==")[2].split()[0]
