@@ -225,7 +225,10 @@ async def test_decoding_events_does_not_block_event_loop(
     long_chain: FakeChain, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     threads = set()
+    log = {"blockNumber": "0x3", "topics": []}
     monkeypatch.setattr("rendezvous.chain.escrow.decode_event", lambda _: threads.add(threading.current_thread()))
-    await on_chain(FlakyRpc(long_chain)).events(1, 499)
+    node = FlakyRpc(long_chain)
+    node.tamper = lambda method, _params, result: [log] if method == "eth_getLogs" else result
+    await on_chain(node).events(1, 499)
     assert threads
     assert threading.current_thread() not in threads
