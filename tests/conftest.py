@@ -11,7 +11,6 @@ import inspect
 import itertools
 import logging
 import os
-import shutil
 import signal
 import sys
 from collections.abc import Generator, Iterator
@@ -26,6 +25,7 @@ from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser
 from harness.services.postgres import Postgres, postgres_cluster
 from harness.unsynced import skip_ledger_syncs
 from swarm.privacy import known
+from swarm.process.retention import delete_tree
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -101,7 +101,7 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     failures = request.session.testsfailed
     yield path
     if request.session.testsfailed == failures:
-        shutil.rmtree(path, ignore_errors=True)
+        delete_tree(path)
 
 
 @pytest.fixture(scope="session", autouse=True)

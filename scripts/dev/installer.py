@@ -270,7 +270,9 @@ def create_environment(lock: str) -> None:
     version = read_version(base)
     # Without the activation script, which venv writes last, an earlier run was interrupted.
     if read_version(python) != version or not (VENV / "bin/activate").exists():
-        with step(f"Python {version.split()[0]} in {VENV}", "set SWARM_VENV to a directory that you can write to"):
+        with step(
+            f"an environment for Python {version.split()[0]}", "set SWARM_VENV to a directory that you can write to"
+        ):
             if (VENV / "pyvenv.cfg").exists() and read_version(python) != version:
                 set_environment_aside()
             run(base, "-I", "-m", "venv", "--without-pip", VENV, log=CACHE / "venv.log")
@@ -355,6 +357,7 @@ def main(command: str, *arguments: str) -> None:
     except OSError as exc:
         sys.exit(f"error: {exc}\n       set XDG_CACHE_HOME and SWARM_VENV to directories that you can write to")
     except KeyboardInterrupt:
+        report("\ninterrupted; run the same command to continue")
         sys.exit(130)
 
 

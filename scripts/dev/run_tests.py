@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import difflib
 import hashlib
 import os
 import shlex
@@ -95,7 +96,7 @@ def prepare_services(names: Sequence[str], *, may_install_packages: bool) -> Non
     if os.geteuid() != 0 and any(service.needs_root for service in services):
         fail(
             "some of these tests need root, to create hosts and users",
-            "to run the others, and list what is skipped: ./scripts/test -n auto",
+            "without root, leave out the option, and name any further tests by path",
         )
     if packages := sorted({package for service in services for package in service.list_missing_packages()}):
         if not (may_install_packages and shutil.which("apt-get")):
@@ -179,9 +180,9 @@ def run_plan(plan: Plan, arguments: Sequence[str], *, is_resumable: bool) -> Non
     failed = run_checks(plan.checks, progress)
     exit_code = run_pytest([*options, *arguments])
     if exit_code and not (is_resumable and exit_code == PYTEST_NO_TESTS):
-        failed.append("tests")
+        failed.append("the tests; repeat the failed ones with pytest --lf")
     if failed:
-        fail(f"failed: {'; '.join(failed)}")
+        fail("these did not pass:", *failed)
     if is_resumable:
         shutil.rmtree(PROGRESS)
 
@@ -192,6 +193,9 @@ def main() -> None:
     for name in PLANS:
         group.add_argument(f"--{name}", dest="plan", action="store_const", const=name)
     options, arguments = parser.parse_known_args()
+    for argument in arguments:  # pytest would reject a misspelled option only after the checks
+        if similar := difflib.get_close_matches(argument, [f"--{name}" for name in PLANS], cutoff=0.85):
+            fail(f"unknown option {argument}; did you mean {similar[0]}?")
     plan = PLANS.get(options.plan, SELECTED if arguments else DEFAULT)
     if arguments and options.plan == "all":
         fail("--all runs everything, and takes no further arguments", "to select tests, leave it out")

@@ -16,7 +16,6 @@ import os
 import random
 import re
 import shlex
-import shutil
 import signal
 import socket
 import subprocess
@@ -45,6 +44,7 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.ids import shorten_address
 from swarm.model import TERMINAL, RefusalCode, Status
 from swarm.process.extras import explain_missing_libp2p
+from swarm.process.retention import delete_tree
 from swarm.protocol.receipts import check_receipt
 from swarm.wire import NewTask, TaskView
 from swarm.worker.code.sandbox import Sandbox
@@ -558,9 +558,9 @@ def temporary_directory() -> Iterator[Path]:
     except DemoError as exc:
         raise DemoError(f"{exc}\ndata and logs are kept in {directory}") from exc
     except BaseException:
-        shutil.rmtree(directory, ignore_errors=True)
+        delete_tree(directory)
         raise
-    shutil.rmtree(directory, ignore_errors=True)
+    delete_tree(directory)
 
 
 def exit_on_signal(number: int, _: FrameType | None) -> None:

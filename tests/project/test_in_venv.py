@@ -70,7 +70,7 @@ def test_missing_environment_prints_setup_hint(script: str, tmp_path: Path) -> N
 def test_incomplete_environment_is_tried_once(tmp_path: Path) -> None:
     (tmp_path / "bin").mkdir()
     python = tmp_path / "bin" / "python"
-    python.write_text(f'#!/bin/sh\necho entered >>"{tmp_path}/calls"\nexec {sys.executable} -I -S "$@"\n')
+    python.write_text(f'#!/bin/sh\necho entered >>"{tmp_path}/calls"\nexec "{sys.executable}" -I -S "$@"\n')
     python.chmod(0o755)
     result = run_help("scripts/checks/simulate", f"{tmp_path}/../{tmp_path.name}")
     assert (result.returncode, (tmp_path / "calls").read_text()) == (1, "entered\n")

@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import sys
 from pathlib import Path
 
@@ -39,7 +40,7 @@ def test_remedy_suits_the_installation_and_stays_on_one_line(
         message = explain_missing_libp2p()
 
     command = message.partition("run: ")[2]
-    assert command.endswith(ending)
+    assert " ".join(shlex.split(command)).endswith(" ".join(shlex.split(ending)))
     controller, device = os.openpty()
     with open(controller), open(device, "w") as terminal:
         assert command in fit(message, terminal)

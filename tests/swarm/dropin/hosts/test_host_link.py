@@ -198,7 +198,7 @@ async def test_a_clone_of_the_disk_does_not_count_as_shared_although_its_inodes_
     work.mkdir()
     # Like a clone, this interpreter keeps reporting the directory as it first saw it.
     python = tmp_path / "python"
-    python.write_text(f'#!/bin/sh\n[ -e "$0.seen" ] || {sys.executable} "$@" > "$0.seen"\ncat "$0.seen"\n')
+    python.write_text(f'#!/bin/sh\n[ -e "$0.seen" ] || "{sys.executable}" "$@" > "$0.seen"\ncat "$0.seen"\n')
     python.chmod(0o755)
 
     async with open_shell("sh") as shell:
