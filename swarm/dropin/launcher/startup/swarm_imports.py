@@ -20,6 +20,7 @@ LATE_MODULES = (
     "swarm._private.pathspec",
     "swarm.dropin.files.offer",
     "swarm.dropin.guest.runner",
+    "swarm.dropin.hosts.trust",
     "swarm.dropin.sending.libraries",
     "swarm.dropin.sending.sampler",
     "swarm.dropin.sending.samples",
