@@ -15,11 +15,14 @@ _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 PORTS = ALL_PORTS[_WORKER :: int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))]
 #: Tests may seed the global generator, which would give concurrent tests the same port.
 _random = random.SystemRandom()
-_recent: collections.deque[int] = collections.deque(maxlen=100)
+_recent: collections.deque[int] = collections.deque(maxlen=len(PORTS) // 2)
 
 
 def free_port(host: str = "127.0.0.1") -> int:
-    """Return a port that is currently free. It is none of the last ones, which may be about to be used."""
+    """Return a port that is currently free.
+
+    It is none of the recent ones. Those may be about to be used, or a shared root may remember their robots.txt.
+    """
     while True:
         port = _random.choice(PORTS)
         if port in _recent:

@@ -14,6 +14,8 @@ from typing import Final
 
 import attrs
 
+from harness.free_port import free_port
+
 HTML: Final = "text/html; charset=utf-8"
 XML: Final = "application/xml"
 WORDS: Final = ("steel", "brass", "oak", "linen", "clay", "glass", "wool", "cork", "round", "small", "heavy")
@@ -132,7 +134,8 @@ def open_sites(sites: Mapping[str, SiteModel]) -> Iterator[dict[str, RunningSite
 async def _open(served: list[RunningSite]) -> list[asyncio.Server]:
     servers = []
     for number, site in enumerate(served):
-        server = await asyncio.start_server(partial(_handle_request, site), f"127.1.0.{number + 1}", 0)
+        host = f"127.1.0.{number + 1}"
+        server = await asyncio.start_server(partial(_handle_request, site), host, free_port(host))
         site.origin = "http://{}:{}".format(*server.sockets[0].getsockname())
         servers.append(server)
     return servers

@@ -22,6 +22,8 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
 
+from harness.free_port import free_port
+
 MAX_HEAD_BYTES = 64 * 1024
 
 
@@ -110,7 +112,7 @@ def open_site(
             # A plain close could reset the connection while data is still unread.
             connection.shutdown(socket.SHUT_WR)
 
-    server = socketserver.ThreadingTCPServer((host, port), Handler)
+    server = socketserver.ThreadingTCPServer((host, port or free_port(host)), Handler)
     server.daemon_threads = True
     server.socket.listen(128)  # the default backlog of 5 delays concurrent clients by a second
     site = Site(server.server_address[1], "https" if tls else "http", host=host)
