@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping
 from typing import Final
 
 from swarm.formatting.patterns import compile_lazily
@@ -16,15 +17,17 @@ __all__: list[str] = []
 #: Bash exports a function as a variable with this prefix.
 FUNCTION_PREFIX: Final = "BASH_FUNC_"
 #: An absolute path, alone, in a list or in a compiler's option.
-_PATH: Final = compile_lazily(r"""(?<![^\s:;,="'(])(?:-[A-Z]|file://)?(?P<top>/[\w.-]+)[^\s:;,"'?]*""")
+_PATH: Final = compile_lazily(r"""(?<![^\s:;,="'(])(?:-[A-Z]|file://)?(?P<top>/[\w.-]+)[^\s:;,"'?&|]*""")
 #: The name of a field or an option within a value.
 _FIELD: Final = compile_lazily(r"""(?<![\w.-])(?:[\w.-]++(?=["']? ?[=:])|--[\w-]++(?= [^-]))""")
-#: A database's login, as in ``user:password@tcp(host)`` or ``user/password@host``.
-_LOGIN: Final = compile_lazily(r"(?:\w:|(?<![\w/.-])\w++/)[^\s/@]{1,200}@\w")
+#: A login, as in ``user:password@tcp(host)``, ``user/password@host``, ``-u user:password`` or ``-uuser -ppassword``.
+_LOGIN: Final = compile_lazily(
+    r"(?:\w:|(?<![\w/.-])\w++/)[^\s/@]{1,200}@\w"
+    r"""|(?<!\S)(?:-u ?|--user[ =])["']?[A-Za-z][\w.@-]*+(?::| -p ?)[^\s$-]"""
+)
 #: A key or a UUID, even if it is written in groups.
 _HEXADECIMAL: Final = compile_lazily(r"(?i)(?=[\d:-]{0,32}[a-f])(?:[\da-f]{2}[:-]?){12}")
-#: A shorter word, such as ``Xmx4g`` or ``py3k``, cannot be told from a random one.
-#: The digits of a fraction are no word.
+#: A shorter word, such as ``Xmx4g`` or ``py3k``, cannot be told from a random one. A fraction's digits are skipped.
 _LONG_WORD: Final = compile_lazily(r"(?<![A-Za-z\d])(?!(?<=\d\.)\d+\b)[A-Za-z\d!#$&*@^]{8,}")
 _PIECE: Final = compile_lazily(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])|\d+|.")
 _MAX_PIECE_CHARS: Final = 15
@@ -34,14 +37,18 @@ _MIN_MEAN_PIECE_CHARS: Final = 3.5
 _FEW_PIECES: Final = 4
 
 
-def is_harmless(name: str, value: str) -> bool:
-    """Return whether a value has only paths, numbers and readable words, and nothing marks one of them as a secret."""
+def is_harmless(name: str, value: str, known: Mapping[bytes, str]) -> bool:
+    """Return whether a value has only paths, numbers and readable words, and nothing marks one of them as a secret.
+
+    ``known`` is the result of ``list_secrets``.
+    """
     text = _PATH.sub(_omit_path, value)
-    if any(search_data(os.fsencode(text), {})):
+    if any(search_data(os.fsencode(text), known)):
         return False
-    if name.endswith("PATH") and all(entry[:1] in "/." for entry in value.split(os.pathsep)):
+    has_own_path = text != value
+    if name.endswith("PATH") and has_own_path and all(entry[:1] in "/." for entry in value.split(os.pathsep)):
         return True  # one entry for another machine must not cost calls their programs
-    if is_random(text) or _HEXADECIMAL.search(text):
+    if is_random(text) or _HEXADECIMAL.search(text) or _LOGIN.search(text):
         return False
     if name.startswith(FUNCTION_PREFIX):
         return True
@@ -54,7 +61,7 @@ def _omit_path(match: re.Match[str]) -> str:
 
 
 def _names_secret(name: str, text: str) -> bool:
-    if (has_suspect_name(name) and may_be_secret(name, text)) or _LOGIN.search(text):
+    if (has_suspect_name(name) or name.upper().endswith("PHRASE")) and may_be_secret(name, text):
         return True
     return any(has_suspect_name(field) or is_sensitive_name(field) for field in _FIELD.findall(text))
 

@@ -26,7 +26,7 @@ from swarm.content.environment import (
 from swarm.content.locales import DEFAULT_LOCALE, DEFAULT_LOCALE_NAMES, LOCALE_VARIABLES
 from swarm.formatting.secrets import is_secret_variable
 from swarm.privacy.harmless import FUNCTION_PREFIX, is_harmless
-from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting, list_settings
+from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting, list_secrets, list_settings
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.values import has_suspect_name, may_be_secret
 
@@ -88,7 +88,10 @@ def list_doubtful(environment: Mapping[str, str]) -> list[str]:
 
 
 def _select_harmless(variables: Mapping[str, str]) -> dict[str, str]:
-    return {name: value for name, value in variables.items() if name in LOCALE_VARIABLES or is_harmless(name, value)}
+    known = list_secrets()
+    return {
+        name: value for name, value in variables.items() if name in LOCALE_VARIABLES or is_harmless(name, value, known)
+    }
 
 
 def _list_unmarked(environment: Mapping[str, str]) -> dict[str, str]:

@@ -18,6 +18,12 @@ SECRETS = VARIABLES | {
     "CLIENT_ARGS": "--user maria --password sunflower",
     "HEROKU": "abcd1234-ab12-4abc-8123-abcdef123456",
     "STORAGE": f"/{RANDOM}",
+    "HOOK_PATH": f"/{RANDOM}",
+    "PIPELINE": f"/usr/bin/sign|{RANDOM}",
+    "CURL_OPTIONS": "-s -u maria:sunflower",
+    "MYSQL_OPTIONS": "-umaria -psunflower",
+    "RECOVERY_PHRASE": "apple tree house river moon star",
+    "BASH_FUNC_query%%": "() { sqlplus maria/sunflower@lab; }",
     "ROUTER": "x7#Kp!2$qL",
     "BASH_FUNC_deploy%%": f"() {{ curl -u {RANDOM}; }}",
 }
@@ -26,6 +32,8 @@ SETTINGS = {
     "JAVA_TOOL_OPTIONS": "-Xmx4096m -XX:+UseG1GC -XX:MaxRAMPercentage=75.0 -Dfile.encoding=UTF-8",
     "XLA_FLAGS": "--xla_force_host_platform_device_count=8",
     "PKG_CONFIG_PATH": f"/usr/lib/pkgconfig:/absent/{RANDOM}/lib",
+    "MODULEPATH": "/absent/modules",
+    "DOCKER_OPTIONS": "--rm -u 1000:1000 -p 80:80",
     "MODEL": "meta-llama/Llama-3.1-8B-Instruct",
     "BACKBONE": "resnet50v2",
     "TRACKING_URI": "https://mlflow.example.org:5000/api/2.0",
@@ -46,6 +54,12 @@ SETTINGS = {
 @pytest.mark.parametrize("select", [list_inheritable, list_portable])
 def test_settings_go_and_secrets_stay(select):
     assert select(SETTINGS | SECRETS) == SETTINGS
+
+
+@pytest.mark.parametrize("select", [list_inheritable, list_portable])
+def test_a_readable_secret_does_not_go_within_another_variable(select, monkeypatch):
+    monkeypatch.setenv("DB_PASSWORD", "correct-horse-battery")
+    assert select({"FLAGS": "-t correct-horse-battery"}) == {}
 
 
 @pytest.mark.parametrize("encode", [base64.b16encode, base64.b32encode, base64.b64encode, base64.urlsafe_b64encode])
