@@ -109,8 +109,9 @@ class Core:
         self._recorder: Final = Recorder(runs, is_resumed=options.resumes)
         layout = build_layout(options.files, options.read, lists_empty=not placement.starts_here)
         router = Router(placement, is_ordered=processes.max_workers == 1)
+        umask = read_umask() if options.places else None  # on a Mac, reading it affects other threads
         self._pool: Final = PoolSettings(
-            _omit_display_lock(processes), options, placement, layout, self._recorder, router, read_umask()
+            _omit_display_lock(processes), options, placement, layout, self._recorder, router, umask
         )
         self._verdict: PoolVerdict | None = None
         if options.places and LAUNCH.installation is None:  # swarm python ends with a verdict of its own

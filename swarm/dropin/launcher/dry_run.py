@@ -148,10 +148,7 @@ def _describe_inherited(named: Sequence[str]) -> Iterator[str]:
         ("Environment variables that all hosts get:", os.environ.keys() & named),
         ("Environment variables that added hosts get:", portable - named),
         ("Hosts that run calls in place get those, and:", list_inheritable(os.environ).keys() - portable - {*named}),
-        (
-            "Secrets stay here, and so do these, which may be secret:",
-            {*list_doubtful(os.environ)} - {*named},
-        ),
+        ("Secrets stay here, and so do these, which may be secret:", {*list_doubtful(os.environ)} - {*named}),
     ):
         if names:
             yield wrap_notice(f"{heading}\n\t{escape_line(', '.join(sorted(names)))}")
