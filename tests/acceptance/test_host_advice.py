@@ -1,7 +1,6 @@
 """What added hosts inherit, and the verdict's advice. The tests run the commands that it prints."""
 
 import json
-import os
 import shlex
 import shutil
 import subprocess
@@ -12,8 +11,7 @@ import pytest
 from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host, create_caller
 from harness.package_index import write_files
-from harness.patience import TEST_TIMEOUT_S
-from harness.scene import command
+from swarm.content.locales import LOCALE_VARIABLES
 from swarm.process.xdg import locate_xdg_home
 from tests import invented_secrets
 
@@ -27,10 +25,8 @@ FILES = {".scale": "2", ".git/HEAD": "main", "example.py": '"""Log in with passw
 
 
 def run(caller, line, **variables):
-    """Run a command line of ``swarm``, as a user would paste it."""
-    program, *words = shlex.split(line)
-    options = {"cwd": caller.directory, "env": os.environ | caller.variables | variables, "timeout": TEST_TIMEOUT_S}
-    done = subprocess.run([*command(program), *words], capture_output=True, text=True, check=False, **options)
+    """Run a command line as a user would paste it."""
+    done = caller.run(*shlex.split(line), **variables)
     print(f"$ {line}\n{done.stderr}")
     assert done.returncode == 0
     return done
@@ -59,6 +55,7 @@ def caller(lab, tmp_path_factory):
     shutil.copytree(directory / COMMON_LOCALE, host.path(f"/usr/lib/locale/{COMMON_LOCALE}"))
     (directory / OWN_LOCALE).symlink_to(COMMON_LOCALE)
     caller = create_caller(directory, {**lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
+    caller.variables = {name: value for name, value in caller.variables.items() if name not in LOCALE_VARIABLES}
     shutil.copytree(Path(__file__).parent / "programs/advice", caller.directory, dirs_exist_ok=True)
     write_files(caller.directory, FILES)
 
@@ -114,6 +111,31 @@ def test_one_command_corrects_the_named_paths(caller):
     assert first.stdout.splitlines() == ["read line 1 stayed", "write 3 stayed"]
 
     assert run(caller, read_advice(first)).stdout.splitlines() == ["read line 1 helped", "write 3 helped"]
+
+
+def test_one_command_shares_a_listed_directory(caller):
+    first = run(caller, "swarm python --on box --read data paced.py listing")
+    assert first.stdout == "listing True stayed\n"
+
+    assert run(caller, read_advice(first)).stdout == "listing True helped\n"
+
+
+def test_a_program_with_one_call_for_each_process_is_told_how_to_use_a_larger_host(lab, caller):
+    lab.add_host("large", has_python=True, has_bubblewrap=True, cores=3)
+
+    first = run(caller, "swarm python --on large one_each.py")
+    assert "raise its own option for processes to 3" in read_prose(first)
+
+    assert "3 calls ran on large." in run(caller, f"{read_advice(first)} --processes 3").stderr
+
+
+def test_the_command_that_tests_a_connection_shows_its_error(caller):
+    write_files(caller.directory, {"closed.sh": "echo closed for maintenance >&2; exit 1"})
+
+    first = run(caller, "swarm python --on 'sh closed.sh' one_each.py")
+
+    assert "To test the connection" in first.stderr
+    assert caller.run(*shlex.split(read_advice(first))).stderr == "closed for maintenance\n"
 
 
 def test_calls_that_need_neither_a_withheld_file_nor_a_missing_locale_get_help(caller):

@@ -10,14 +10,18 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import command
+from harness.tied import tied
 from swarm.code.packing import collect_project
 from swarm.content.locations import Location
 from swarm.dropin.pickles.sources import find_edited, restore_imported
 
 
 def run(*words, **variables):
-    return subprocess.run(words, env=os.environ | variables, capture_output=True, text=True, check=False)
+    return subprocess.run(
+        tied(words), env=os.environ | variables, timeout=TEST_TIMEOUT_S, capture_output=True, text=True, check=False
+    )
 
 
 def test_the_executor_names_the_pool_that_accepts_hosts():
@@ -25,6 +29,7 @@ def test_the_executor_names_the_pool_that_accepts_hosts():
         swarm.Pool(on="lab1")
 
 
+@pytest.mark.slow
 def test_an_option_for_programs_names_its_command():
     assert "swarm python --on" in run(*command("swarm"), "--on", "lab1", "count.py").stderr
 

@@ -17,7 +17,8 @@ from swarm.dropin.counts import POOLS
 
 HERE = Path(__file__).resolve().parent
 MACHINE = socket.gethostname()
-CALLS = 400
+#: These last three minutes here, so that a busy machine has time to set up its host.
+CALLS = 1200
 
 
 def is_on_host(gate):
@@ -36,6 +37,11 @@ def read(gate, _):
 def write(gate, number):
     is_on_host(gate)
     return Path(f"out/{number}").write_text("abc")
+
+
+def listing(gate, _):
+    is_on_host(gate)
+    return "out" in os.listdir()
 
 
 def absolute(gate, _):
@@ -76,8 +82,8 @@ def git(gate, _):
 
 
 def link(gate, number):
-    is_on_host(gate)
-    Path(f"out/link{number}").symlink_to("../data/01.txt")
+    if is_on_host(gate):  # a host may repeat a call of this machine, and an existing link is another obstacle
+        Path(f"out/link{number}").symlink_to("../data/01.txt")
 
 
 def mostly_public(gate, number):
