@@ -71,6 +71,8 @@ class Basis(enum.IntEnum):
     UNREAD = 1
     #: It seems to have chosen the file by a status that differs on its worker.
     GUESSED = 2
+    #: It may have, but build tools and programs that sort files make the same system calls.
+    DOUBTFUL = 3
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):

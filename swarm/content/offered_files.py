@@ -22,6 +22,8 @@ __all__: list[str] = []
 
 #: It is below a process's root directory.
 LINKED_FILE: Final = "/.swarm/linked"
+#: The only refusal that comes from the host itself.
+CHANGED_LINK: Final = "it is a link, which a host may not change"
 #: The hub's route for a ``Query``.
 ROUTE: Final = "/files"
 

@@ -6,18 +6,22 @@ by that would choose other ones than on the caller.
 
 from __future__ import annotations
 
+import collections
 import functools
 import os
 from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from swarm.content.file_archive import Action, Basis, Entry
-from swarm.functions.file_events import Operation
+from swarm.functions.file_events import READING, Operation
 
 __all__: list[str] = []
 
 #: A move keeps the data, so it counts too.
 _READS: Final = frozenset({Operation.CONNECT, Operation.MOVE, Operation.READ, Operation.RUN})
+
+#: Similar paths have the same parent, and the same suffix unless they are directories.
+_Group = tuple[str, str | None]
 
 
 class Evidence:
@@ -43,28 +47,57 @@ class Evidence:
         lineage = set(_iter_lineage(entry.path))
         if entry.path in self._misread or (entry.is_removal and lineage & self._misread):
             return Basis.GUESSED
-        if entry.path in self._read or lineage & self._moved:
+        if entry.is_removal:
+            return self._judge_removal(entry.path, lineage, named)
+        if entry.path in self._read or entry.path in named or lineage & self._moved:
             return Basis.KNOWN
-        if entry.is_removal and (self._misread or self._was_compared(entry.path, lineage)):
-            return Basis.GUESSED
-        if entry.path in named:
-            return Basis.KNOWN
-        # Without a listing, the program has computed the name of an output, and overwrites that of an earlier run.
-        return Basis.UNREAD if entry.is_removal or os.path.dirname(entry.path) in self._listed else Basis.KNOWN
+        return self._judge_overwrite(entry.path, lineage)
 
-    def _was_compared(self, file: str, lineage: set[str]) -> bool:
-        """Return whether a file or its removed directory was examined beside a similar path that was left alone."""
-        removed = (path for path in lineage & self._examined if path == file or not os.path.lexists(path))
-        return any(_classify(path, is_directory=path != file) in self._spared for path in removed)
+    def _judge_removal(self, file: str, lineage: set[str], named: Collection[str]) -> Basis:
+        removed = [path for path in lineage & self._examined if path == file or not os.path.lexists(path)]
+        groups = {path: _classify(path, is_directory=path != file) for path in removed}
+        is_chosen = any(self._was_chosen(path, group, named) for path, group in groups.items())
+        if lineage & self._moved:
+            return Basis.DOUBTFUL if is_chosen else Basis.KNOWN
+        if is_chosen:
+            return Basis.GUESSED
+        if file in self._read or file in named:
+            return Basis.KNOWN
+        return Basis.GUESSED if self._misread or self._unused.keys() & groups.values() else Basis.UNREAD
+
+    def _judge_overwrite(self, file: str, lineage: set[str]) -> Basis:
+        if any(_classify(path, is_directory=True) in self._unused for path in lineage & self._misread):
+            return Basis.GUESSED
+        if file in self._examined and _classify(file, is_directory=False) in self._unused:
+            return Basis.DOUBTFUL
+        # Without a listing, the program has computed the name of an output, and overwrites that of an earlier run.
+        return Basis.UNREAD if os.path.dirname(file) in self._listed else Basis.KNOWN
+
+    def _was_chosen(self, path: str, group: _Group, named: Collection[str]) -> bool:
+        """Return whether a listing or the arguments have offered a similar path, which was examined and has stayed."""
+        others = self._unchanged.get(group, set())
+        if path in named:
+            return not others.isdisjoint(named)
+        return bool(others) and os.path.dirname(path) in self._listed
 
     @functools.cached_property
-    def _spared(self) -> set[tuple[str, str | None]]:
+    def _unused(self) -> dict[_Group, set[str]]:
+        return self._group_spared([Operation.TEST])
+
+    @functools.cached_property
+    def _unchanged(self) -> dict[_Group, set[str]]:
+        return self._group_spared(READING)
+
+    def _group_spared(self, allowed: Collection[Operation]) -> dict[_Group, set[str]]:
+        """Return the examined paths in and below which the call has done nothing but some operations."""
         used: set[str] = set()
         for operation, path in self._operations:
-            if operation is not Operation.TEST:
+            if operation not in allowed:
                 used.update(_iter_lineage(path))
-        spared = filter(os.path.lexists, self._examined - used)
-        return {_classify(path, is_directory=os.path.isdir(path)) for path in spared}
+        groups = collections.defaultdict(set)
+        for path in filter(os.path.lexists, (self._examined | self._misread) - used):
+            groups[_classify(path, is_directory=os.path.isdir(path))].add(path)
+        return groups
 
     @functools.cached_property
     def _read(self) -> set[str]:
@@ -82,7 +115,7 @@ class Evidence:
         return {path for operation, path in self._operations if operation in wanted}
 
 
-def _classify(path: str, *, is_directory: bool) -> tuple[str, str | None]:
+def _classify(path: str, *, is_directory: bool) -> _Group:
     return os.path.dirname(path), None if is_directory else os.path.splitext(path)[1].strip(".0123456789")
 
 

@@ -7,7 +7,6 @@ import functools
 import gc
 import importlib.metadata
 import inspect
-import itertools
 import linecache
 import multiprocessing
 import os
@@ -24,6 +23,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, Clearance, EnvironmentReport, Kind, Supervision
+from swarm.content.file_uses import MEMBERS
 from swarm.functions.evidence import Evidence
 from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
@@ -31,6 +31,7 @@ from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace, refuse_import
 from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.functions.supervisor.client import Supervisor
+from swarm.functions.supervisor.jobs import list_unfinished
 from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.server import CallRecord
 from swarm.functions.supervisor.surroundings import Surroundings
@@ -53,10 +54,12 @@ _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_m
 #: A worker's copy of a file has other values for these.
 _LACKING_FIELDS: Final = ("st_atime", "st_atime_ns", "st_ctime", "st_ctime_ns", "st_nlink")
 _FIELDS_BY_INDEX: Final = {stat.ST_ATIME: "st_atime", stat.ST_CTIME: "st_ctime", stat.ST_MTIME: "st_mtime"}
+#: These only copy a status, and choose nothing by it.
+_COPYING_PACKAGES: Final = ("shutil", "tarfile", "zipfile")
 _CREATING: Final = frozenset({Operation.CREATE, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: The number of each kind of optional observation in a report.
 _OPTIONAL_KINDS: Final = {Kind.REMOVED: 100, Kind.CACHE: 10}
-#: The number of a call's copied directories that a report names.
+#: Beyond this number of a call's copied directories, a report names whole trees.
 _MAX_COPIED: Final = 50
 #: No group has this many calls.
 _ALL_CALLS: Final = 2**31
@@ -166,7 +169,7 @@ class SupervisedObserver(Reporter):
             if earlier is not None and self._supervisor.state.has_forked:
                 self._supervisor.end_jobs()
                 if _list_unjoined() - earlier:
-                    self._add(Kind.UNOBSERVED, "it did not join a thread or a process that it started")
+                    self._note_unjoined()
             self._deliver(recorder)
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
@@ -187,6 +190,12 @@ class SupervisedObserver(Reporter):
         if supervision.repeatable_from and not self._is_divisible:
             supervision = replace(supervision, repeatable_from=_ALL_CALLS)
         return replace(report, supervision=supervision)
+
+    def _note_unjoined(self) -> None:
+        cause = "it did not join a thread or a process that it started"
+        self._add(Kind.UNOBSERVED, cause)
+        if self._view is not None and any(map(self._surroundings.is_shared, list_unfinished(os.getpid()))):
+            self._view.fault = cause
 
     def _watch_functions(self) -> list[Wrapper]:
         if self._view is not None:
@@ -308,7 +317,11 @@ class SupervisedObserver(Reporter):
             return
         if name in _STATUS_FIELDS:
             self._timed.add(status.st_ino)
-        if self._view is not None and (is_directory or name in _LACKING_FIELDS):
+        if (
+            self._view is not None
+            and (is_directory or name in _LACKING_FIELDS)
+            and get_package(inquirer) not in _COPYING_PACKAGES
+        ):
             inodes = self._misread if self._is_own(inquirer) else self._examined
             inodes.add(status.st_ino)
 
@@ -347,6 +360,7 @@ class SupervisedObserver(Reporter):
             }
         view.evidence = Evidence(operations, misread, examined)
         view.with_mode = statuses.with_mode
+        view.locked = statuses.locked
         directories = _take_paths(self._with_mode, operations)
         directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
         if self._is_in_call():
@@ -359,8 +373,16 @@ class SupervisedObserver(Reporter):
         if view.is_fetching or not ("cp" in record.programs or any(map(os.path.isdir, view.with_mode))):
             return
         listed = (path for operation, path in record.uses.operations if operation is Operation.LIST)
-        for path in itertools.islice(filter(view.has_directory, listed), _MAX_COPIED):
-            self._add(Kind.COPIED, self._shorten(path))
+        paths = list(filter(view.has_directory, listed))
+        if len(paths) > _MAX_COPIED:
+            tops = set(paths)
+            paths = [path + MEMBERS for path in paths if os.path.dirname(path) not in tops]
+        if len(paths) > _MAX_COPIED:
+            paths = sorted({os.path.dirname(path.removesuffix(MEMBERS)) + MEMBERS for path in paths})
+        for name in map(self._shorten, paths):
+            if (Kind.COPIED, name) not in self._first_calls:
+                self._seen.discard((Kind.COPIED, name))  # it concerns each task that does so
+            self._add(Kind.COPIED, name)
 
 
 def _list_unjoined() -> set[object]:

@@ -75,6 +75,7 @@ class View:
         findings: What the outputs have that does not reach the caller, or means nothing there.
         evidence: What the supervisor has seen of the last call.
         with_mode: The paths whose modes that has set.
+        locked: Those that it has locked exclusively.
         fault: The host's own trouble, after which the process runs no further call. See ``swarm.functions.supervisor``.
         is_in_call: The changes of a call are being recorded, and not those of an initializer.
         is_importing: The program's modules are being imported.
@@ -92,6 +93,7 @@ class View:
         self.findings: Final[set[tuple[Kind, str]]] = set()
         self.evidence: Evidence | None = None
         self.with_mode: Collection[str] = ()
+        self.locked: Collection[str] = ()
         self.fault: str | None = None
         self.is_in_call = False
         self._callers_umask: int | None = None
@@ -279,6 +281,7 @@ class View:
         ages = {modified_ns: min(age, MAX_CHANGES) for age, modified_ns in enumerate(times)}
         # Otherwise, the caller would take the mode from a file that seems to have been moved.
         may_move = self.is_fetching and any(change.entry.is_removal for change in changes)
+        may_use_offsets = self._may_use_offsets(changes)
         annotated = []
         for change in changes:
             entry = change.entry
@@ -286,8 +289,20 @@ class View:
             entry = replace(
                 entry, basis=basis, is_mode_chosen=may_move or self._is_mode_chosen(entry), age=ages[entry.modified_ns]
             )
+            if may_use_offsets and entry.action is Action.APPEND:
+                entry = replace(entry, was_read=True)
             annotated.append(change._replace(entry=entry))
         return annotated
+
+    def _may_use_offsets(self, changes: Sequence[Stored]) -> bool:
+        """Return whether a call has appended to several files under a lock, as to a store and its index.
+
+        Libraries such as HDF5 lock the files that they read or rewrite, which says nothing about others.
+        """
+        appended = {one.entry.path for one in changes if one.entry.action is Action.APPEND and one.entry.size_bytes}
+        return len(appended) > 1 and any(
+            path in appended or not os.path.isfile(path) or not os.path.getsize(path) for path in self.locked
+        )
 
     def _is_mode_chosen(self, entry: Entry) -> bool:
         umask = _DEFAULT_UMASK if self._callers_umask is None else self._callers_umask

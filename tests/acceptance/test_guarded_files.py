@@ -1,4 +1,4 @@
-"""An added host loses no data. All cases share one host and two runs."""
+"""An added host loses no data. All cases share one host and three runs."""
 
 import json
 import subprocess
@@ -32,14 +32,31 @@ FIXED = {
     "own_interpreter": ("", "ran"),
     "index": ("", True),
     "remembered_directory": ("", ["a", "b", "c"]),
+    "backup": ("", "copy/a copy/b in/b"),
+    "archive": ("", "54"),
+    "locked_rows": ("", "3"),
+    "read_directories": (GUESSED, 5),
+    "read_files": (GUESSED, 5),
+    "older_slot": (GUESSED, 5),
     "newest_file": (GUESSED, 5),
     "newest_directory": (GUESSED, 5),
     "newer_directory": (GUESSED, 5),
     "unknown_program": (GUESSED, 5),
     "recent_files": (GUESSED, 5),
+    "refused_link": ("it deletes out/refused_link/v1, although", "old"),
+    "refused_input": ("it deletes out/refused_input/a, although", "a"),
+    "unfinished_process": ("a process that was still writing", []),
+    "unfinished_thread": ("did not join a thread", []),
     "full_disk": ("No space left on device", []),
     "background_job": ("left a job running in the background", []),
     "unreadable_process": ("a system call could not be examined", ["a"]),
+}
+#: The warning for each call that is applied although it may differ.
+WARNED = {
+    "hard_links": "hard links, which are copies on workers",
+    "doubtful_slot": GUESSED,
+    "flock_offsets": "changed before its result arrived",
+    "lockf_offsets": "changed before its result arrived",
 }
 #: The cause for which the host's attempt is refused, and the output of every call.
 MOVABLE = {
@@ -75,7 +92,7 @@ def run_cases(caller, *arguments):
 
 @pytest.fixture(scope="module")
 def fixed(caller):
-    cases, notices = run_cases(caller, "--no-local", "guarded.py", "hard_links", *FIXED)
+    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED)
     assert count_calls([notices])["box"] > len(FIXED), notices
     assert "ran here" not in notices
     return cases, notices
@@ -101,8 +118,14 @@ def test_a_call_that_cannot_move_is_right_or_fails_without_a_change(fixed, case)
         assert f"out/{case}" not in notices
 
 
-def test_two_names_of_one_file_do_not_go_unnoticed(fixed):
-    assert "hard links, which are copies on workers: out/hard_links/" in fixed[1]
+@pytest.mark.parametrize("case", WARNED)
+def test_a_possible_difference_does_not_go_unnoticed(fixed, case):
+    assert f"{WARNED[case]}: out/{case}/" in fixed[1]
+
+
+def test_the_copy_of_a_private_directory_stays_private_with_named_paths(caller):
+    cases, _ = run_cases(caller, "--no-local", "--files", "out/private_copies", "guarded.py", "private_copies")
+    assert cases["private_copies"] == ["", ["700", "700", "700", "775"]]
 
 
 @pytest.mark.parametrize("case", MOVABLE)

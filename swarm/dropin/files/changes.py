@@ -70,6 +70,8 @@ class Doubt(enum.Enum):
     OPEN_FILE = enum.auto()
     LINKED = enum.auto()
     WIDENED = enum.auto()
+    OFFSET = enum.auto()
+    CHOICE = enum.auto()
     ACCESS = enum.auto()
 
 
@@ -157,6 +159,13 @@ class Changes:
 
     def find_destroyed(self, basis: Basis) -> str | None:
         return next((change.entry.path for change in self.allowed if change.entry.basis is basis), None)
+
+    def find_removed(self) -> str | None:
+        """Return a file that the call has deleted or emptied, and whose content is in none of its outputs."""
+        files = (one for one in self.allowed if one.entry.action is Action.FILE)
+        kept = {None, digest_pieces(()), *(digest_pieces(one.read()) for one in files)}
+        entries = (one.entry for one in self.allowed)
+        return next((entry.path for entry in entries if entry.is_removal and entry.old_digest not in kept), None)
 
     def find_updated(self) -> str | None:
         """Return a file that the call has both read and replaced, unless it is an added host's call's own input."""
@@ -382,17 +391,26 @@ class Changes:
     def _note_doubts(self, change: Stored) -> None:
         entry = change.entry
         present = self._find_present(entry)
+        if entry.basis is Basis.DOUBTFUL:
+            self.doubts[Doubt.CHOICE] = entry.path
         if present is None or entry.action not in _WITH_CONTENT:
             return
         status = os.stat(entry.path)
         if status.st_nlink > 1:
             self.doubts[Doubt.LINKED] = entry.path
         if entry.action is Action.FILE:
-            if self._holders.find(entry.path):
+            if self._holders.find(entry.path) and digest_pieces(change.read()) != self._digest_present(entry.path):
                 self.doubts[Doubt.OPEN_FILE] = entry.path
             if entry.is_mode_chosen and not self._is_added and entry.mode & ~status.st_mode & 0o066:
                 self.doubts[Doubt.WIDENED] = entry.path
-        if entry.action is Action.APPEND and not entry.old_size_bytes:
+        else:
+            self._note_append(change, present)
+
+    def _note_append(self, change: Stored, present: Stored) -> None:
+        entry = change.entry
+        if entry.was_read and entry.size_bytes and present.entry.size_bytes != entry.old_size_bytes:
+            self.doubts[Doubt.OFFSET] = entry.path
+        if not entry.old_size_bytes:
             header, _, rows = next(change.read(), b"").partition(b"\n")
             if header and rows and present.read_start(_START_BYTES).startswith(header + b"\n"):
                 self.doubts[Doubt.HEADER] = entry.path

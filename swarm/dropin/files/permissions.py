@@ -6,11 +6,12 @@ import contextlib
 import os
 import stat
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from swarm.content.file_archive import Action, Entry
-from swarm.process.platform import copy_extended_attributes
+from swarm.content.file_uses import MEMBERS
+from swarm.process.platform import copy_extended_attributes, read_umask
 
 __all__: list[str] = []
 
@@ -54,6 +55,17 @@ def finish_attributes(entries: Iterable[Entry], *, is_added: bool) -> None:
     for entry, _ in files if len(files) > 1 else ():
         with contextlib.suppress(OSError):
             os.utime(entry.path, ns=(latest_ns, latest_ns - entry.age * _STEP_NS), follow_symlinks=False)
+
+
+def iter_private(name: str) -> Iterator[tuple[str, int]]:
+    """Yield a reported directory and its mode, if a new one would be more open. ``MEMBERS`` stands for a whole tree."""
+    top = os.path.expanduser(name.removesuffix(MEMBERS))
+    usual = 0o055 & ~read_umask()
+    for path in (parent for parent, _, _ in os.walk(top)) if name.endswith(MEMBERS) else [top]:
+        with contextlib.suppress(OSError):  # the call has moved it, which keeps its mode
+            mode = os.stat(path).st_mode
+            if usual & ~mode:
+                yield path, mode
 
 
 def _choose_mode(default: int, entry: Entry, *, is_added: bool) -> int:

@@ -5,7 +5,6 @@ The report is untrusted. Its paths and addresses are only looked up.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import threading
@@ -24,6 +23,7 @@ from swarm.content.locales import find_missed_locale
 from swarm.content.manifest import ContentRef
 from swarm.dropin import reasons
 from swarm.dropin.files.listing import WITHHELD_PATHS, is_shared
+from swarm.dropin.files.permissions import iter_private
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
 from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
@@ -44,7 +44,6 @@ from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
 from swarm.privacy.names import ENVIRONMENT
 from swarm.privacy.variables import is_login_variable, list_portable
-from swarm.process.platform import read_umask
 
 __all__: list[str] = []
 
@@ -60,6 +59,8 @@ _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
     Kind.UNFETCHED: reasons.UNFETCHED_FILE,
     Kind.UNOBSERVED: reasons.INCOMPLETE_RECORD,
 }
+#: After one of these gaps, a step such as a conversion or an upload has probably failed.
+_FAILED_STEPS: Final = (Kind.LISTENER, Kind.NETWORK, Kind.PATH, Kind.PROGRAM, Kind.REFUSED)
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 
 
@@ -83,6 +84,11 @@ class Verdict(NamedTuple):
         """Return the gap that best explains a call's result."""
         gaps = [gap for first, gap in sorted(self.gaps.items(), reverse=True) if 0 <= first <= index]
         return min(gaps, key=_rank, default=self.gaps.get(EARLIER_CALL))
+
+    def find_failed_step(self, index: int) -> Obstacle | None:
+        """Return a gap after which a call must not delete its input."""
+        gaps = (gap for first, gap in sorted(self.gaps.items(), reverse=True) if 0 <= first <= index)
+        return next((gap for gap in gaps if gap.kind in _FAILED_STEPS), None)
 
     def explain(self, index: int) -> Obstacle | None:
         """Return the same for a kept result, but do not blame its call for what an earlier one has done."""
@@ -182,7 +188,7 @@ def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> O
     if kind == Kind.NETWORK:
         return _judge_listener(NOTHING, name) if name.startswith(LOOPBACK) else _describe_network(name, project)
     if kind == Kind.COPIED:
-        return _judge_copied(os.path.expanduser(name))
+        return _judge_copied(name)
     if kind in _CERTAIN_GAPS:
         return _describe_certain(kind, escape_line(name), project)
     if kind in _HOST_JUDGES:
@@ -205,10 +211,9 @@ def _find_difference(kind: str, name: str, project: Project, *, is_in_place: boo
     return None
 
 
-def _judge_copied(directory: str) -> Obstacle | None:
-    with contextlib.suppress(OSError):  # the call has moved it, which keeps its mode
-        if 0o055 & ~read_umask() & ~os.stat(directory).st_mode:
-            return reasons.COPIED_PRIVATE.about(escape_line(show_path(directory)))
+def _judge_copied(name: str) -> Obstacle | None:
+    for directory, _ in iter_private(name):
+        return reasons.COPIED_PRIVATE.about(escape_line(show_path(directory)))
     return None
 
 

@@ -32,6 +32,7 @@ from swarm.dropin.files import in_use
 from swarm.dropin.files.changes import Changes, Doubt, Written, check_count, set_aside
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.offer import cover_changes
+from swarm.dropin.files.permissions import iter_private
 from swarm.dropin.files.returned_paths import NOT_OFFERED, READ_ONLY, is_misspelled
 from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
 from swarm.dropin.files.versions import is_unchanged
@@ -73,6 +74,10 @@ _DOUBTS: Final = {
     Doubt.OPEN_FILE: reasons.REPLACED_OPEN_FILE,
     Doubt.LINKED: reasons.LINKED_FILE,
     Doubt.WIDENED: reasons.WIDENED_MODE,
+    Doubt.OFFSET: reasons.CHANGED_INPUT._replace(
+        remedy="Locks do not work between machines, so saved offsets may be wrong.\nLet each call write its own file."
+    ),
+    Doubt.CHOICE: reasons.GUESSED_FILE,
 }
 
 
@@ -177,8 +182,23 @@ class Returned:
         changes = (one for one in self._changes.get(index + 1, ()) if one.entry.action in (Action.FILE, Action.APPEND))
         return [one for one in changes if self.seen is not None or find_root(one.entry.path, self._layout.shared)]
 
-    def apply(self, index: int, function: str, author: Author, *, can_move: bool = False) -> None:
+    def restrict_directories(self, copied: Iterable[str]) -> None:
+        """Make the new directories as private as those that the task may have copied. Its worker lacks their modes."""
+        for mode in {mode for name in copied for _, mode in iter_private(name)}:
+            for changes in self._changes.values():
+                for position, change in enumerate(changes):
+                    if change.entry.action is Action.DIRECTORY:
+                        entry = msgspec.structs.replace(
+                            change.entry, mode=change.entry.mode & mode, is_mode_chosen=True
+                        )
+                        changes[position] = change._replace(entry=entry)
+
+    def apply(
+        self, index: int, function: str, author: Author, *, can_move: bool = False, gap: Obstacle | None = None
+    ) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``.
+
+        A call with a ``gap`` fails if it deletes data.
 
         Raises:
             NeedsThisMachine: The call can move, and one of its files has come into use since ``find_obstacle``.
@@ -192,7 +212,7 @@ class Returned:
                 self._unshared.clear()
             for number in (0, index + 1):
                 if changes := self._changes.pop(number, None):
-                    self._apply(changes, author)
+                    self._apply(changes, author, gap)
         except _Hazard as exc:
             hazard, stored = exc.args
             if can_move:
@@ -242,7 +262,7 @@ class Returned:
             return msgspec.structs.replace(self._layout, offered=())
         return cover_changes(self._layout, [change.entry.path for change in stored], is_repeated=is_repeated)
 
-    def _apply(self, stored: Sequence[Stored], author: Author) -> None:
+    def _apply(self, stored: Sequence[Stored], author: Author, gap: Obstacle | None) -> None:
         summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             is_repeated = author.is_reused and author.history.has_applied(author.call)
@@ -260,6 +280,8 @@ class Returned:
             )
             if not is_repeated:
                 _refuse(_find_guess(changes), stored)
+                if gap is not None and (removed := changes.find_removed()):
+                    raise _Hazard(gap._replace(cause=f"it deletes {_show(removed)}, although {gap.cause}"), stored)
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
                 pending = [*needed, *(one for one in changes.allowed if one.entry.action is Action.DELETE)]
@@ -353,7 +375,12 @@ def receive_changes(client: Client, result: Result, layout: Layout, keys: Sequen
         return None
     if output is None or output.changes is None:
         return None
-    return Returned(client, result.task, output.changes, layout, keys)
+    returned = Returned(client, result.task, output.changes, layout, keys)
+    if report := read_environment(result):
+        returned.restrict_directories(
+            name for kind, name in report.observations if kind == Kind.COPIED and "\0" not in name
+        )
+    return returned
 
 
 def _list_observed(result: Result) -> list[str]:

@@ -184,7 +184,7 @@ class Outcomes:
             # A pickle may name one of the call's files, so it is loaded only after those.
             if not self._may_need_files(index):
                 outcome = self.peek(index)
-            self._check(gaps, index, outcome, author.call)
+            self._check(gaps, index, outcome, author)
         failure = self._apply_files(index, author, gaps)
         self._count_call(author)
         if self._output is not None:
@@ -211,7 +211,7 @@ class Outcomes:
         """The worker's report, or an empty one."""
         return read_environment(self.result) or EnvironmentReport(OWN_PYTHON)
 
-    def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, call: int) -> None:
+    def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, author: Author) -> None:
         if self.verdict.gaps.get(index) is _PRINTED_PATH:  # ``judge_task`` has not seen the output
             gaps.router.keep_call(self._route.name, _PRINTED_PATH)
         is_void = gaps.router.is_spoiled(self._route.name) or self.verdict.find_gap(index) is not None
@@ -219,15 +219,25 @@ class Outcomes:
             raise NeedsThisMachine
         gap = None
         if outcome is not None and not outcome[0]:
-            gap = gaps.judge_error(self._route.name, call, self.result, outcome[1], index)
+            gap = gaps.judge_error(self._route.name, author.call, self.result, outcome[1], index)
         elif not self._is_judged:
             self._is_judged = True
             if self.is_unchanged is not None:  # a later call could not run again without those before it
-                self._later_gap = self._judge_files(gaps, range(index + 1, self.count))
+                self._later_gap = self._judge_chunk(gaps, index, author)
         gap = gap or self._later_gap or self._judge_files(gaps, [index])
         if gap is not None:
             gaps.router.keep_call(self._route.name, gap)
             raise NeedsThisMachine
+
+    def _judge_chunk(self, gaps: Gaps, first: int, author: Author) -> Obstacle | None:
+        """Check calls that share objects, while all of them can still move."""
+        if self._files is not None and not author.is_reused:
+            for index in range(first, self.count):
+                if gap := gaps.judge_files(
+                    self.result, self._files.find_held_input(index, author, can_move=True), first
+                ):
+                    return gap
+        return self._judge_files(gaps, range(first + 1, self.count))
 
     def _judge_files(self, gaps: Gaps, indexes: Iterable[int]) -> Obstacle | None:
         for index in indexes:
@@ -257,7 +267,8 @@ class Outcomes:
                 self._report_input(
                     gap or self._files.find_changed_input(index, is_ordered=is_ordered), can_move=can_move
                 )
-            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused)
+            gap = self.verdict.find_failed_step(index)
+            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused, gap=gap)
         except NeedsThisMachine as exc:
             assert gaps is not None  # noqa: S101
             self._later_gap = reasons.SILENT  # the task's later calls may need this one's files too

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.content.layout import Layout
+from swarm.content.offered_files import CHANGED_LINK
 from swarm.dropin import reasons
 from swarm.dropin.files.offer import build_offer
 from swarm.dropin.files.returned_paths import check_returned
@@ -23,6 +24,7 @@ from swarm.formatting.terminal import escape_line
 from swarm.pool.notices import PRIVATE_REMEDY
 from swarm.privacy.files import decide_file
 from swarm.privacy.names import CREDENTIALS, KEY, OWN_KEY, check_directory, check_private, is_secret_path
+from swarm.process.reading import LockKeepingPath
 
 __all__: list[str] = []
 
@@ -46,6 +48,8 @@ def describe_refused(path: Path, reason: str, layout: Layout | None) -> Obstacle
     gap = reasons.PRIVATE_FILE.about(_show(path), reason)
     if layout is None or reason in (CREDENTIALS, KEY, OWN_KEY) or not _may_send(path):
         return gap._replace(remedy=PRIVATE_REMEDY)
+    if reason == CHANGED_LINK:
+        return gap._replace(remedy="Change the link in the program.")
     roots = build_offer(layout.directory).paths
     if check_returned(str(path), str(path), is_from_call=False):  # with the options, no call could change source files
         return gap._replace(remedy="Calls that do not need such a file still get help.")
@@ -65,7 +69,7 @@ def _add_options(gap: Obstacle, options: list[str]) -> Obstacle:
 
 
 def _may_send(path: Path) -> bool:
-    """Judge a path by its names. Closing a file would release the program's locks on it, so none is read."""
+    """Judge a path by its names."""
     try:
         check_paths([path])
     except ConfigurationError:
@@ -74,11 +78,11 @@ def _may_send(path: Path) -> bool:
 
 
 def _has_key(path: Path) -> bool:
-    """Return whether a shared path has stayed for its content, which the pool has therefore read before."""
+    """Return whether a shared path has stayed for its content."""
     if check_directory(str(path)):
         return True
     with contextlib.suppress(OSError):
-        return not check_private(path.name) and path.is_file() and not decide_file(path, {}).is_sent
+        return not check_private(path.name) and path.is_file() and not decide_file(LockKeepingPath(path), {}).is_sent
     return False
 
 

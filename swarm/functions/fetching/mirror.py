@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarm.content.file_uses import MEMBERS, Use, build_key, get_use
 from swarm.content.layout import ORIGINALS_LAYER
-from swarm.content.offered_files import LINKED_FILE, MISSING, Need, Node, Opening, Versions
+from swarm.content.offered_files import CHANGED_LINK, LINKED_FILE, MISSING, Need, Node, Opening, Versions
 from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.file_events import READING, Operation
@@ -493,7 +493,7 @@ class Mirror:
         if path in self._changed:
             return
         if self._versions[path].target:
-            raise Withheld(path, "it is a link, which a host may not change")
+            raise Withheld(path, CHANGED_LINK)
         original = self._locate_original(path)
         if os.path.isdir(path):
             os.makedirs(original, exist_ok=True)

@@ -43,6 +43,11 @@ class Jobs:
             with contextlib.suppress(PermissionError):
                 yield from set(list_handles(pid)).difference(list_handles(self._pid))
 
+    def iter_unfinished(self) -> Iterator[str]:
+        """Yield the outputs that the remaining processes are still writing."""
+        for pid, _ in self._iter_running():
+            yield from list_unfinished(pid) - list_unfinished(self._pid)
+
     def _iter_running(self) -> Iterator[tuple[int, str]]:
         for pid in self.started:
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
@@ -63,6 +68,19 @@ class Jobs:
         return False
 
 
-def _read_status(pid: int) -> dict[str, str]:
-    lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
+def list_unfinished(pid: int) -> set[str]:
+    """Return the files that a process has open for writing, apart from logs, which are valid at any length."""
+    paths = {}
+    with contextlib.suppress(OSError):  # it has ended, or has made itself unreadable
+        for descriptor in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(FileNotFoundError):
+                flags = int(_read_status(pid, f"fdinfo/{descriptor}")["flags"], 8)
+                link = Path(f"/proc/{pid}/fd/{descriptor}")
+                if flags & os.O_ACCMODE and not flags & os.O_APPEND and link.is_file() and link.stat().st_nlink:
+                    paths[descriptor] = os.readlink(link)
+    return {path for path in paths.values() if path != paths.get("2")}
+
+
+def _read_status(pid: int, file: str = "status") -> dict[str, str]:
+    lines = Path(f"/proc/{pid}/{file}").read_text(errors="replace").splitlines()
     return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}

@@ -117,6 +117,8 @@ class Server:
 
     def end_jobs(self) -> None:
         """Kill a call's jobs. If it has tried that itself, as after a timeout, it probably wants no output of them."""
+        if self._has_killed:
+            self._check_unfinished()
         for pid, name in self._jobs.find().items():
             cause = f"it left a job running in the background ({name})"
             if self._has_killed:
@@ -128,6 +130,7 @@ class Server:
 
     def end_call(self) -> CallRecord:
         self._disks.end_call()
+        self._check_unfinished()
         for path in self._jobs.iter_written():
             self._note_late_write(path)
         self._jobs.started.clear()
@@ -145,6 +148,10 @@ class Server:
         self._commands.end_task()
         self._sockets.end_task()
         return findings + self._files.end_task(), supervision
+
+    def _check_unfinished(self) -> None:
+        for path in filter(self._surroundings.is_shared, self._jobs.iter_unfinished()):
+            self._record.add_fault(f"it left a process that was still writing {self._surroundings.shorten(path)}")
 
     def _note_late_write(self, path: str) -> None:
         if path.startswith("/") and not path.endswith(_DELETED) and self._surroundings.is_shared(path):
@@ -201,6 +208,8 @@ class Server:
                 operands.append((events[0].operation, path))  # a change precedes a read
         if operands:
             self._prepare(call.name, operands, stop.thread, role)
+            if call.name == "openat" and _will_archive(path, stop.arguments[2]):
+                self._prepare(call.name, [(Operation.LIST, path)], stop.thread, role)
 
     def _prepare(self, name: str, operands: list[tuple[Operation, str]], thread: int, role: int) -> None:
         for link in self._fetches.prepare(name, operands, thread, role, is_command=self._is_descendant(thread)):
@@ -222,9 +231,9 @@ class Server:
         assert call is not None  # noqa: S101
         if call.name == "ptrace":
             self._record.add(Kind.UNOBSERVED, "it ran a debugger, which cannot attach to a supervised process")
-        elif call.name == "fallocate":
+        elif call.name in ("fallocate", "fcntl", "flock"):
             if self._returns_files:
-                self._disks.check_allocation(f"/proc/{stop.thread}/fd/{stop.get_integer(0)}", sum(stop.arguments[2:4]))
+                self._note_descriptor(stop, call.name)
         elif call.name == "kill":
             self._has_killed |= bool(stop.get_integer(1))
             if stop.get_integer(1) and self._is_other_program(stop.get_integer(0)):
@@ -237,6 +246,13 @@ class Server:
                 self._note_operand(stop, call.name, operand, is_library=is_library)
         elif (path := _read_path(stop, call.operands[0])) in self._files.watched:
             self._record.protect(f"change {os.path.relpath(path)}")
+
+    def _note_descriptor(self, stop: Stop, name: str) -> None:
+        link = f"/proc/{stop.thread}/fd/{stop.get_integer(0)}"
+        if name == "fallocate":
+            self._disks.check_allocation(link, sum(stop.arguments[2:4]))
+        elif (path := os.readlink(link)).startswith("/") and self._surroundings.is_shared(path):
+            self._statuses.note_lock(path)
 
     def _note_operand(self, stop: Stop, name: str, operand: Operand, *, is_library: bool) -> None:
         path = _read_path(stop, operand)
@@ -335,6 +351,11 @@ class Server:
         for pid in (self._pid, *self._list_descendants()):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, STOP_SIGNAL if pid == self._pid and not is_overdue else signal.SIGKILL)
+
+
+def _will_archive(path: str, flags: int) -> bool:
+    """Return whether a directory is opened as tar does. That fails if its members appear only when it is listed."""
+    return flags & (os.O_NONBLOCK | os.O_DIRECTORY | os.O_PATH) == os.O_NONBLOCK and os.path.isdir(path)
 
 
 def _resolve_directory(path: str) -> str:

@@ -1,4 +1,4 @@
-"""What commands ask about the status of shared paths, and the modes that calls set.
+"""What commands ask about the status of shared paths, and the modes and locks that calls set.
 
 A worker's copy of a file has its size, mode and modification time. Its other times, and all of a directory's, differ.
 """
@@ -22,6 +22,8 @@ _FIND_OTHER_TIMES: Final = re.compile(r" -([aBc](min|newer|time)|newer[aBc]\w|us
 _FIND_MODIFICATION_TIME: Final = re.compile(r" -(mmin|mtime|newer\w*) |%[Tt]")
 #: The same holds for these, which use no time unless a command or a script compares two.
 _SHELL_TOOLS: Final = frozenset({"[", "bash", "cp", "dash", "mv", "rm", "test"})
+#: These examine many files, but do not rank them by the times that differ.
+_BULK_TOOLS: Final = frozenset({"chmod", "diff", "du", "grep", "gzip", "make", "rsync", "sort", "tar", "wc", "zip"})
 _COMPARISON: Final = re.compile(r" -[no]t ")
 
 
@@ -31,13 +33,14 @@ class StatusUses(NamedTuple):
     misread: set[str]
     examined: set[str]
     with_mode: set[str]
+    locked: set[str]
 
 
 class Statuses:
     """The statuses in a record."""
 
     def __init__(self) -> None:
-        self._uses = StatusUses(set(), set(), set())
+        self._uses = StatusUses(set(), set(), set(), set())
         self._masks: Final[dict[int, int]] = {}
         self._has_comparison = False
         #: The first directory that a shell has examined in each parent.
@@ -68,16 +71,22 @@ class Statuses:
         elif mask & _OTHER_TIMES or (mask & _MODIFICATION_TIME and os.path.isdir(path)):
             self._uses.misread.add(path)
 
+    def note_lock(self, path: str) -> None:
+        self._uses.locked.add(path)
+
     def take(self) -> StatusUses:
         uses = self._uses
-        self._uses = StatusUses(set(), set(), set())
+        self._uses = StatusUses(set(), set(), set(), set())
         self._masks.clear()
         self._first.clear()
         self._has_comparison = False
         return uses
 
     def _find_mask(self, pid: int, path: str) -> int:
-        if os.path.basename(os.readlink(f"/proc/{pid}/exe")) not in _SHELL_TOOLS:
+        program = os.path.basename(os.readlink(f"/proc/{pid}/exe"))
+        if program in _BULK_TOOLS:
+            return 0
+        if program not in _SHELL_TOOLS:
             return self._masks.get(pid, _BASIC_FIELDS)
         # A shell also examines the way to its working directory, so only siblings count as compared.
         if self._has_comparison and os.path.isdir(path) and self._first.setdefault(os.path.dirname(path), path) != path:

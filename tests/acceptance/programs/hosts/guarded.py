@@ -96,6 +96,108 @@ def case_recent_files(top):
     return prune_directories(top, "find -type f -cmin -5 -delete")
 
 
+OLDEST = "$(perl -e 'print((sort { -C $a <=> -C $b } @ARGV)[-1])' %s)"
+
+
+def case_read_directories(top):
+    return prune_directories(top, f"cat */data; rm -r {OLDEST % '*'}")
+
+
+def case_read_files(top):
+    shell(top, "echo data | tee m z c a k")
+    return attempt(shell, top, f"cat *; rm {OLDEST % '*'}"), len(os.listdir(top))
+
+
+def case_older_slot(top):
+    return prune_directories(top, "echo new > $(ls -dt m z | tail -n 1)/data")
+
+
+def case_doubtful_slot(top):
+    shell(top, "echo old | tee a b")
+    return attempt(shell, top, f"echo new > {OLDEST % 'a b'}"), None
+
+
+def back_up(top):
+    shutil.copytree(top / "in", top / "copy")
+    os.remove(top / "in/a")
+    return ""
+
+
+def case_backup(top):
+    shell(top, "mkdir in; echo data | tee in/a in/b")
+    return attempt(back_up, top), shell(top, "echo */*")
+
+
+def case_archive(top):
+    shell(top, "mkdir -p in/deep; echo data | tee in/a in/b $(seq -f in/deep/%g 50)")
+    return attempt(shell, top, "tar cf in.tar in && rm in/a"), shell(top, "tar tf in.tar | wc -l")
+
+
+def case_refused_link(top):
+    shell(top, "echo old > v1; ln -s v1 current")
+    return attempt(shell, top, "sed s/old/new/ v1 > v2; ln -sf v2 current; rm v1"), shell(top, "cat current")
+
+
+def case_refused_input(top):
+    shell(top, "echo data | tee a .patterns")
+    command = "grep -f .patterns a > b; rm a"
+    attempt(shell, top, command)  # the process must report the same gap again
+    return attempt(shell, top, command), shell(top, "ls")
+
+
+def append_locked(top, lock, names):
+    with open(top / "store", "a") as store:
+        lock(store, fcntl.LOCK_EX)
+        for name in names:
+            with open(top / name, "a") as file:
+                print(store.tell(), file=file)
+    return ""
+
+
+def append_twice(top, lock, names):
+    shell(top, "echo start | tee store index")
+    outcomes = pool.map(append_locked, [top] * 2, [lock] * 2, [names] * 2, chunksize=2)
+    return "".join(outcomes), shell(top, "wc -l < store")
+
+
+def case_locked_rows(top):
+    return append_twice(top, fcntl.flock, ["store"])
+
+
+def case_flock_offsets(top):
+    return append_twice(top, fcntl.flock, ["store", "index"])
+
+
+def case_lockf_offsets(top):
+    return append_twice(top, fcntl.lockf, ["store", "index"])
+
+
+def start_writer(top):
+    with open(top / "a", "w") as output:
+        created.add(subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=output))
+
+
+def case_unfinished_process(top):
+    return attempt(start_writer, top), os.listdir(top)
+
+
+def start_thread(top):
+    created.add(open(top / "a", "w"))  # noqa: SIM115
+    threading.Thread(target=threading.Event().wait, daemon=False).start()
+
+
+def case_unfinished_thread(top):
+    return attempt(start_thread, top), os.listdir(top)
+
+
+def case_private_copies(top):
+    shell(top, "mkdir -m 700 small; mkdir -p $(seq -f large/%g 60); chmod 700 large/$(ls -U large | tail -n 1)")
+    for source, copy in [("small", "a"), ("small", "b"), ("large", "c")]:
+        attempt(shutil.copytree, top / source, top / copy)
+    attempt(os.mkdir, top / "d")
+    return "", shell(top, "stat -c %a a b c d").split()
+
+
 def case_harmless_removals(top):
     shell(top, "mkdir by-time old; touch -d 2001-01-01 by-time/a; touch by-time/b old/a 1.tmp e f; echo a | tee b c d")
     command = "gzip b; sed -i s/a/b/ c; echo new > d; rm -r old *.tmp; cd by-time; ls -t | tail -n +2 | xargs rm"

@@ -18,6 +18,7 @@ from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.tracking import Tracker
 from swarm.dropin.receiving.returned_files import Returned
+from swarm.dropin.receiving.withheld import describe_unshared
 from swarm.dropin.resuming.records import identify
 from swarm.errors import SwarmError
 from swarm.process.holders import Hold, Holders, LsofSurvey
@@ -65,7 +66,14 @@ def test_lsof_finds_a_writer(path):
         assert LsofSurvey().find(str(path), path.stat()) is Hold.STREAMING
 
 
-@pytest.mark.parametrize("read", [lambda path: Root().share(path.parent), lambda path: identify(bytes(path), 0)])
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda path: Root().share(path.parent),
+        lambda path: identify(bytes(path), 0),
+        lambda path: describe_unshared(path, build_layout([str(path.parent)])),
+    ],
+)
 def test_sending_or_recording_a_file_keeps_the_programs_lock(path, read):
     with path.open("r+") as file:
         fcntl.lockf(file, fcntl.LOCK_EX)
@@ -88,6 +96,11 @@ def test_a_worker_that_was_not_added_can_only_restrict_a_mode(path):
     receive([pack(path, b"old", old=b"old", mode=0o640, is_mode_chosen=True)], [path.parent])
     assert path.stat().st_mode & 0o777 == 0o640
     assert "gives others access" in find_obstacle(path, pack(path, b"old", old=b"old", is_mode_chosen=True)).cause
+
+
+def test_rewriting_the_same_content_does_not_disturb_a_reader(path):
+    with path.open():
+        assert find_obstacle(path, pack(path, b"old", old=b"old")) is None
 
 
 def test_changing_one_of_several_hard_links_is_an_obstacle(path):
