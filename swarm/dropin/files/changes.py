@@ -160,9 +160,9 @@ class Changes:
     def find_destroyed(self, basis: Basis) -> str | None:
         return next((change.entry.path for change in self.allowed if change.entry.basis is basis), None)
 
-    def find_removed(self) -> str | None:
-        """Return a file that the call has deleted or emptied, and whose content is in none of its outputs."""
-        files = (one for one in self.allowed if one.entry.action is Action.FILE)
+    def find_removed(self, *, with_moved: bool) -> str | None:
+        """Return a file that the call has deleted or emptied. It counts as moved if an output has its content."""
+        files = (one for one in self.allowed if one.entry.action is Action.FILE and not with_moved)
         kept = {None, digest_pieces(()), *(digest_pieces(one.read()) for one in files)}
         entries = (one.entry for one in self.allowed)
         return next((entry.path for entry in entries if entry.is_removal and entry.old_digest not in kept), None)

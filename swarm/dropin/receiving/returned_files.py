@@ -280,7 +280,8 @@ class Returned:
             )
             if not is_repeated:
                 _refuse(_find_guess(changes), stored)
-                if gap is not None and (removed := changes.find_removed()):
+                # Even a move breaks a link that the call was not allowed to update.
+                if gap is not None and (removed := changes.find_removed(with_moved=gap.kind is Kind.REFUSED)):
                     raise _Hazard(gap._replace(cause=f"it deletes {_show(removed)}, although {gap.cause}"), stored)
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:

@@ -51,7 +51,9 @@ def describe_refused(path: Path, reason: str, layout: Layout | None) -> Obstacle
     if reason == CHANGED_LINK:
         return gap._replace(remedy="Change the link in the program.")
     roots = build_offer(layout.directory).paths
-    if check_returned(str(path), str(path), is_from_call=False):  # with the options, no call could change source files
+    is_special = os.path.exists(path) and not (path.is_file() or path.is_dir())
+    # The options send no special file, and with them, no call could change source files.
+    if is_special or check_returned(str(path), str(path), is_from_call=False):
         return gap._replace(remedy="Calls that do not need such a file still get help.")
     if not all(map(_may_send_tree, roots)):
         return gap

@@ -135,7 +135,7 @@ def case_archive(top):
 
 def case_refused_link(top):
     shell(top, "echo old > v1; ln -s v1 current")
-    return attempt(shell, top, "sed s/old/new/ v1 > v2; ln -sf v2 current; rm v1"), shell(top, "cat current")
+    return attempt(shell, top, "cp v1 v2; ln -sf v2 current; rm v1"), shell(top, "cat current")
 
 
 def case_refused_input(top):

@@ -14,11 +14,12 @@ import pytest
 from harness.tied import tied
 from swarm.content.file_archive import Action, Basis, Entry
 from swarm.content.manifest import Relayed
+from swarm.content.offered_files import CHANGED_LINK
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.tracking import Tracker
 from swarm.dropin.receiving.returned_files import Returned
-from swarm.dropin.receiving.withheld import describe_unshared
+from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
 from swarm.dropin.resuming.records import identify
 from swarm.errors import SwarmError
 from swarm.process.holders import Hold, Holders, LsofSurvey
@@ -101,6 +102,14 @@ def test_a_worker_that_was_not_added_can_only_restrict_a_mode(path):
 def test_rewriting_the_same_content_does_not_disturb_a_reader(path):
     with path.open():
         assert find_obstacle(path, pack(path, b"old", old=b"old")) is None
+
+
+def test_no_option_is_advised_for_a_changed_link_or_a_pipe(path, monkeypatch):
+    monkeypatch.chdir(path.parent)
+    os.mkfifo("pipe")
+    layout = build_layout([str(path.parent)])
+    assert describe_refused(path, CHANGED_LINK, layout).remedy == "Change the link in the program."
+    assert "still get help" in describe_refused(path.with_name("pipe"), "it is not a regular file", layout).remedy
 
 
 def test_changing_one_of_several_hard_links_is_an_obstacle(path):
