@@ -88,7 +88,8 @@ def list_doubtful(environment: Mapping[str, str]) -> list[str]:
 
 
 def _select_harmless(variables: Mapping[str, str]) -> dict[str, str]:
-    known = list_secrets()
+    # A shell function is listed if its name has a word such as key.
+    known = {value: origin for value, origin in list_secrets().items() if not origin.startswith(FUNCTION_PREFIX)}
     return {
         name: value for name, value in variables.items() if name in LOCALE_VARIABLES or is_harmless(name, value, known)
     }
