@@ -110,7 +110,7 @@ def test_a_shared_database_fails_the_later_call(caller, lab):
 def add(_):
     with sqlite3.connect("data/db") as database:
         database.execute("UPDATE counts SET n = n + 1")
-sqlite3.connect("data/db").execute("CREATE TABLE counts AS SELECT 0 AS n")
+sqlite3.connect("data/db").execute("CREATE TABLE counts AS SELECT 0 AS n").connection.close()
 pool.map(add, range(2))
 """
     done = caller.run_swarm(*SHARED, "-c", POOL + source)

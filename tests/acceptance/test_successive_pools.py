@@ -90,7 +90,7 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
     ],
 )
 def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, lab, statement):
-    """A thread runs the statement after its call, which would undo changes to shared files."""
+    """A daemon thread runs the statement after its call, which would undo changes to shared files."""
     write_files(caller.directory, {"data/input.txt": "original"})
     pipe = lab.granted / os.urandom(8).hex()
     os.mkfifo(pipe)
@@ -100,7 +100,7 @@ def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, lab, statement):
         with open("{pipe}", "rb"):
             {statement}
     def soil():
-        threading.Thread(target=run_statement).start()
+        threading.Thread(target=run_statement, daemon=True).start()
         return name_sandbox()
     def read():
         return name_sandbox(), open("data/input.txt").read()

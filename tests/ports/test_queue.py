@@ -234,7 +234,7 @@ def test_push_with_same_id_is_idempotent(backend: Backend, queue: Queue) -> None
 
 def test_dedupe_key_applies_before_and_after_completion(backend: Backend, queue: Queue) -> None:
     def keyed(path: str) -> NewTask:
-        return replace_task(backend.task(path), dedupe=Dedupe(key="effect", ttl_s=86_400.0))
+        return replace_task(backend.task(path), dedupe=Dedupe(key=backend.kind, ttl_s=86_400.0))
 
     first = queue.push(keyed("a"))
     assert queue.push(keyed("b")) == first
