@@ -119,7 +119,8 @@ class Runner:
 
     @contextlib.contextmanager
     def _create_project(self, source: str) -> Iterator[Path]:
-        with tempfile.TemporaryDirectory(dir=self.caller.directory.parent, ignore_cleanup_errors=True) as name:
+        # Below pytest's directory, the path of a fork server's socket would be too long.
+        with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
             for child in ("project/out", "temporary"):
                 Path(name, child).mkdir(parents=True)
             Path(name, "project/program.py").write_text(source)
