@@ -18,6 +18,7 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Root, Scene, until
 from harness.services.hardhat import Chain, Hardhat, fresh_chain
+from harness.vouchers import all_have
 from rendezvous.chain.rpc import open_rpc
 from tests.acceptance.test_paid import read_page
 
@@ -108,7 +109,6 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     root = scene.root(*chain, "--passphrase-file", str(wallet.passphrase_file), "--finality", "2", "--host-rate", "0",
                       "--p2p", "off", "--allow-private", "on")  # fmt: skip
     site = scene.site("--pages", str(PAGES))
-    alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--name", "alice", name="alice")
 
     # The status names the chain, without the secrets in its URL.
     operator = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
@@ -142,6 +142,9 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     job = programs.run("swarm", "submit", *urls, *paid, **carol)
 
     tasks = [task["id"] for task in root.api.tasks_of(job)]
+    # A task that fails before it is funded needs no refund, so the worker joins only afterwards.
+    until(lambda: all_have(root, tasks, "on_chain"), "every task to be funded", guard=[root.process])
+    alice = scene.worker(root, "--p2p", "off", "--allow-private", "on", "--name", "alice", name="alice")
     views = until(lambda: settled(root, tasks), "every task to be settled", guard=[root.process])
     assert sorted(view["status"] for view in views) == ["completed"] * PAGES + ["failed"]
     output = programs.run(*keys, "allowance", "carol", "--data", data)
