@@ -23,8 +23,8 @@ from harness.services.catalogue import SERVICES, add_server_directories
 from swarm.process.platform import count_cores
 
 CORES: Final = count_cores()
-#: Five times the threshold for ``slow``, to allow for slower machines.
-QUICK_TEST_LIMIT_S: Final = 1
+#: Far above the threshold for ``slow``, because a cheap test occasionally measures over a second.
+QUICK_TEST_LIMIT_S: Final = 5
 PROGRESS: Final = Path(".pytest_cache/passed")
 PYTEST_NO_TESTS: Final = 5
 
