@@ -10,10 +10,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarm.content.cid import iter_blocks
 from swarm.content.file_archive import read_file
 from swarm.content.file_uses import Use
 from swarm.content.offered_files import MISSING, Node, hash_listing
+from swarm.dropin.files.in_use import is_mapped
 from swarm.dropin.files.listing import CLUTTER, Stamp
 from swarm.dropin.files.snapshot import is_settled
 from swarm.dropin.files.writing import STAGING_PREFIX
@@ -73,6 +76,13 @@ def is_unchanged(path: str, use: Use, seen: Node) -> bool:
         return seen.content is None or seen.content.cid == _compute_cid(path, present)
     except OSError:
         return False
+
+
+def is_reusable(path: str, use: Use, seen: Node) -> bool:
+    """Return the same for an earlier run's call. A file that was new or mapped may have changed with the same times."""
+    if use is Use.STATUS or not seen.is_recent or seen.content is None:
+        return is_unchanged(path, use, seen)
+    return not is_mapped(path, seen.changed_ns) and is_unchanged(path, use, replace(seen, changed_ns=0))
 
 
 def may_be_newer(path: str, use: Use, seen: Node, time_ns: int) -> bool:

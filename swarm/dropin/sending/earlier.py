@@ -13,7 +13,7 @@ from swarm.api.results import Result
 from swarm.content.calls import CODE_KIND, NUMBER_KEY
 from swarm.dropin.calls import Call
 from swarm.dropin.files.tracking import LOCK
-from swarm.dropin.files.versions import is_unchanged
+from swarm.dropin.files.versions import is_reusable
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.lanes.base import Reader
 from swarm.dropin.lanes.job import JobLane
@@ -152,7 +152,7 @@ class EarlierResults:
         history = self._recorder.runs.history
         writers = {}
         for path, use, version in fetched:
-            if is_unchanged(path, use, version):
+            if is_reusable(path, use, version):
                 continue
             key = (attempt.run, path)
             with LOCK:

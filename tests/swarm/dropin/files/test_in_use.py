@@ -5,19 +5,25 @@ import fcntl
 import mmap
 import os
 import shutil
+import socket
+import struct
 import subprocess
 import sys
 import time
 
 import pytest
+from msgspec.structs import replace
 
 from harness.tied import tied
+from swarm.content.cid import raw_cid
 from swarm.content.file_archive import Action, Basis, Entry
-from swarm.content.manifest import Relayed
+from swarm.content.file_uses import Use
+from swarm.content.manifest import ContentRef, Relayed
 from swarm.content.offered_files import CHANGED_LINK
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.files.versions import is_reusable, read_version
 from swarm.dropin.receiving.returned_files import Returned
 from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
 from swarm.dropin.resuming.records import identify
@@ -25,6 +31,9 @@ from swarm.errors import SwarmError
 from swarm.process.holders import Hold, Holders, LsofSurvey
 from tests.swarm.dropin.files.test_returned import pack, receive
 from tests.swarm.dropin.files.test_sending import Root
+
+#: conda-forge's Python lacks this constant of Linux.
+OFD_SETLK = 37
 
 
 @pytest.fixture
@@ -60,6 +69,20 @@ def test_a_file_of_another_process_stays_until_that_has_closed_it(path, script, 
     assert not path.exists() or not path.read_text()
 
 
+@pytest.mark.parametrize(("kind", "hold"), [(fcntl.F_RDLCK, Hold.SHARED_LOCK), (fcntl.F_WRLCK, Hold.EXCLUSIVE_LOCK)])
+def test_the_lock_of_an_invisible_process_counts(path, kind, hold):
+    """A descriptor on its way through a socket is in no process's table, like one of another user or machine."""
+    sender, receiver = socket.socketpair()
+    with sender, receiver:
+        with path.open("r+") as file:
+            fcntl.fcntl(file, OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, 0, 0, 0))
+            socket.send_fds(sender, [b"."], [file.fileno()])
+        assert Holders(time.monotonic_ns()).find(str(path)) is hold
+        with pytest.raises(SwarmError, match="a process here has locked"):
+            receive([pack(path, b"", Action.DELETE, b"old")], [path.parent])
+    assert path.read_text() == "old"
+
+
 @pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("lsof"), reason="this system has no lsof")
 def test_lsof_finds_a_writer(path):
@@ -90,6 +113,20 @@ def test_a_mapped_file_is_sent_again_for_each_map(path):
             memory[:] = content
             assert str(path) in tracker.find_changes(number, ())
             assert content in Root().share(path.parent)
+
+
+def test_resuming_compares_the_content_of_a_file_that_was_mapped(path):
+    def describe(content):
+        return replace(read_version(str(path)), is_recent=True, content=ContentRef(raw_cid(content), len(content)))
+
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        memory[:] = b"one"
+        first = describe(b"one")
+        memory[:] = b"two"
+        second = describe(b"two")
+        assert not is_reusable(str(path), Use.READ, first)
+    assert not is_reusable(str(path), Use.READ, first)
+    assert is_reusable(str(path), Use.READ, second)
 
 
 def test_a_worker_that_was_not_added_can_only_restrict_a_mode(path):
