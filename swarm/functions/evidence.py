@@ -31,14 +31,20 @@ class Evidence:
         operations: Its operations on shared paths.
         misread: The paths of which it has used a part of the status that differs from the caller's.
         examined: Those of which it may have, because a command or a library has asked for that.
+        opened: The files that a command has opened. It probably wants only their content.
     """
 
     def __init__(
-        self, operations: Collection[tuple[Operation, str]], misread: Collection[str], examined: Collection[str]
+        self,
+        operations: Collection[tuple[Operation, str]],
+        misread: Collection[str],
+        examined: Collection[str],
+        opened: Collection[str],
     ) -> None:
         self._operations: Final = operations
         self._misread: Final = set(misread)
         self._examined: Final = set(examined)
+        self._opened: Final = set(opened)
 
     def judge(self, entry: Entry, named: Collection[str]) -> Basis:
         """Return the basis of a change, given the paths among the call's arguments."""
@@ -56,11 +62,14 @@ class Evidence:
     def _judge_removal(self, file: str, lineage: set[str], named: Collection[str]) -> Basis:
         removed = [path for path in lineage & self._examined if path == file or not os.path.lexists(path)]
         groups = {path: _classify(path, is_directory=path != file) for path in removed}
-        is_chosen = any(self._was_chosen(path, group, named) for path, group in groups.items())
+        is_chosen = any(self._was_chosen(path, self._unchanged.get(group), named) for path, group in groups.items())
         if lineage & self._moved:
             return Basis.DOUBTFUL if is_chosen else Basis.KNOWN
         if is_chosen:
             return Basis.GUESSED
+        others = self._only_opened.get(_classify(file, is_directory=False))
+        if file in self._opened and self._was_chosen(file, others, named):
+            return Basis.DOUBTFUL
         if file in self._read or file in named:
             return Basis.KNOWN
         return Basis.GUESSED if self._misread or self._unused.keys() & groups.values() else Basis.UNREAD
@@ -73,29 +82,34 @@ class Evidence:
         # Without a listing, the program has computed the name of an output, and overwrites that of an earlier run.
         return Basis.UNREAD if os.path.dirname(file) in self._listed else Basis.KNOWN
 
-    def _was_chosen(self, path: str, group: _Group, named: Collection[str]) -> bool:
-        """Return whether a listing or the arguments have offered a similar path, which was examined and has stayed."""
-        others = self._unchanged.get(group, set())
+    def _was_chosen(self, path: str, others: set[str] | None, named: Collection[str]) -> bool:
+        """Return whether a listing or the arguments have offered a path beside similar ones that have stayed."""
+        if not others:
+            return False
         if path in named:
             return not others.isdisjoint(named)
-        return bool(others) and os.path.dirname(path) in self._listed
+        return os.path.dirname(path) in self._listed
 
     @functools.cached_property
     def _unused(self) -> dict[_Group, set[str]]:
-        return self._group_spared([Operation.TEST])
+        return self._group_spared(self._examined | self._misread, [Operation.TEST])
 
     @functools.cached_property
     def _unchanged(self) -> dict[_Group, set[str]]:
-        return self._group_spared(READING)
+        return self._group_spared(self._examined | self._misread, READING)
 
-    def _group_spared(self, allowed: Collection[Operation]) -> dict[_Group, set[str]]:
-        """Return the examined paths in and below which the call has done nothing but some operations."""
+    @functools.cached_property
+    def _only_opened(self) -> dict[_Group, set[str]]:
+        return self._group_spared(self._opened, READING)
+
+    def _group_spared(self, paths: set[str], allowed: Collection[Operation]) -> dict[_Group, set[str]]:
+        """Return those of some paths in and below which the call has done nothing but some operations."""
         used: set[str] = set()
         for operation, path in self._operations:
             if operation not in allowed:
                 used.update(_iter_lineage(path))
         groups = collections.defaultdict(set)
-        for path in filter(os.path.lexists, (self._examined | self._misread) - used):
+        for path in filter(os.path.lexists, paths - used):
             groups[_classify(path, is_directory=os.path.isdir(path))].add(path)
         return groups
 

@@ -55,7 +55,8 @@ _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_m
 _LACKING_FIELDS: Final = ("st_atime", "st_atime_ns", "st_ctime", "st_ctime_ns", "st_nlink")
 _FIELDS_BY_INDEX: Final = {stat.ST_ATIME: "st_atime", stat.ST_CTIME: "st_ctime", stat.ST_MTIME: "st_mtime"}
 #: These only copy a status, and choose nothing by it.
-_COPYING_PACKAGES: Final = ("shutil", "tarfile", "zipfile")
+_ARCHIVING_PACKAGES: Final = ("tarfile", "zipfile")
+_COPYING_PACKAGES: Final = ("shutil", *_ARCHIVING_PACKAGES)
 _CREATING: Final = frozenset({Operation.CREATE, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: The number of each kind of optional observation in a report.
 _OPTIONAL_KINDS: Final = {Kind.REMOVED: 100, Kind.CACHE: 10}
@@ -81,9 +82,9 @@ class SupervisedObserver(Reporter):
         #: The index of the call to which new observations belong, and that of each earlier one in this task.
         self._call = 0
         self._first_calls: Final[dict[tuple[Kind, str], int]] = {}
-        #: The inodes whose times the call has used, and those of the directories whose mode its own code has.
+        #: The inodes whose times the call has used, and those of the directories whose mode or times it has taken over.
         self._timed: Final[set[int]] = set()
-        self._with_mode: Final[set[int]] = set()
+        self._taken_over: Final[set[int]] = set()
         #: Those whose lacking fields its own code has used, and those whose a library has.
         self._misread: Final[set[int]] = set()
         self._examined: Final[set[int]] = set()
@@ -311,17 +312,18 @@ class SupervisedObserver(Reporter):
         is_directory = stat.S_ISDIR(status[stat.ST_MODE])
         if name == "st_mode":
             if is_directory and self._is_own(find_inquirer()):
-                self._with_mode.add(status.st_ino)
+                self._taken_over.add(status.st_ino)
             return
         if not self._supervisor.is_recording or (inquirer := find_inquirer()).f_code.co_name == "path_stats":
             return
         if name in _STATUS_FIELDS:
             self._timed.add(status.st_ino)
-        if (
-            self._view is not None
-            and (is_directory or name in _LACKING_FIELDS)
-            and get_package(inquirer) not in _COPYING_PACKAGES
-        ):
+        if self._view is None or not (is_directory or name in _LACKING_FIELDS):
+            return
+        package = get_package(inquirer)
+        if is_directory and package in _ARCHIVING_PACKAGES:
+            self._taken_over.add(status.st_ino)
+        elif package not in _COPYING_PACKAGES:
             inodes = self._misread if self._is_own(inquirer) else self._examined
             inodes.add(status.st_ino)
 
@@ -358,10 +360,10 @@ class SupervisedObserver(Reporter):
             misread = {
                 one for one in misread if view.has_original(one) or (one not in created and os.path.lexists(one))
             }
-        view.evidence = Evidence(operations, misread, examined)
+        view.evidence = Evidence(operations, misread, examined, statuses.opened)
         view.with_mode = statuses.with_mode
         view.locked = statuses.locked
-        directories = _take_paths(self._with_mode, operations)
+        directories = statuses.archived | _take_paths(self._taken_over, operations)
         directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
         if self._is_in_call():
             for path in (*sorted(misread)[:1], *filter(view.has_directory, directories)):

@@ -33,7 +33,10 @@ FIXED = {
     "index": ("", True),
     "remembered_directory": ("", ["a", "b", "c"]),
     "backup": ("", "copy/a copy/b in/b"),
-    "archive": ("", "54"),
+    "equal_files": ("", "a c"),
+    "unpacked_archive": ("", "data"),
+    "socket_server": ("", None),
+    "own_size_limit": ("", 512),
     "locked_rows": ("", "3"),
     "read_directories": (GUESSED, 5),
     "read_files": (GUESSED, 5),
@@ -49,15 +52,20 @@ FIXED = {
     "unfinished_thread": ("did not join a thread", []),
     "full_disk": ("No space left on device", []),
     "background_job": ("left a job running in the background", []),
+    "background_client": ("left a job running in the background", None),
+    "size_limit": ("(ulimit -f)", []),
     "unreadable_process": ("a system call could not be examined", ["a"]),
 }
 #: The warning for each call that is applied although it may differ.
 WARNED = {
     "hard_links": "hard links, which are copies on workers",
     "doubtful_slot": GUESSED,
+    "opened_files": GUESSED,
     "flock_offsets": "changed before its result arrived",
     "lockf_offsets": "changed before its result arrived",
 }
+#: These have gaps, which also concern the later calls of their process.
+ARCHIVES = ("archive", "tar_directory", "zip_directory")
 #: The cause for which the host's attempt is refused, and the output of every call.
 MOVABLE = {
     "database": (IN_USE, "1"),
@@ -75,7 +83,7 @@ MOVABLE = {
 def caller(tmp_path_factory, needs_netns, needs_sandbox, needs_sshd):
     directory = tmp_path_factory.mktemp("guarded")
     with open_lab(directory / "lab") as lab:
-        host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
+        host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1, login_script="ulimit -f 1000000")
         mount = ["mount", "-t", "tmpfs", "-o", "size=400m", "small", "/var/tmp"]
         subprocess.run(["nsenter", f"--target={host.pid}", "--mount", "--root", *mount], check=True)
         caller = create_caller(directory, lab.variables, files=0)
@@ -92,7 +100,7 @@ def run_cases(caller, *arguments):
 
 @pytest.fixture(scope="module")
 def fixed(caller):
-    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED)
+    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED, *ARCHIVES)
     assert count_calls([notices])["box"] > len(FIXED), notices
     assert "ran here" not in notices
     return cases, notices
@@ -121,6 +129,15 @@ def test_a_call_that_cannot_move_is_right_or_fails_without_a_change(fixed, case)
 @pytest.mark.parametrize("case", WARNED)
 def test_a_possible_difference_does_not_go_unnoticed(fixed, case):
     assert f"{WARNED[case]}: out/{case}/" in fixed[1]
+
+
+@pytest.mark.parametrize("case", ARCHIVES)
+def test_an_archive_with_the_times_of_the_hosts_directories_is_named(fixed, case):
+    assert f"a directory's mode or times: out/{case}/in" in fixed[1]
+
+
+def test_tar_sees_no_directory_change_while_it_is_fetched(fixed):
+    assert fixed[0]["archive"] == ["", "54"]
 
 
 def test_the_copy_of_a_private_directory_stays_private_with_named_paths(caller):

@@ -44,6 +44,11 @@ class FetchingView(View):
         self._holds_files = False
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
+    @property
+    def probe_directory(self) -> str:
+        """One that calls do not list, because a probe has a name on NFS."""
+        return self.prefix + ORIGINALS_LAYER
+
     def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], state: Any) -> None:
         """Begin to use a supervisor, given the ``State`` that it shares with this process."""
         self._call_mirror = call_mirror
@@ -114,8 +119,8 @@ class FetchingView(View):
 
     def _copy_layers(self) -> None:
         """Create only directories, because a keeper cannot restore the files that a job replaces."""
-        for path in self.layout.list_code_files():
-            os.makedirs(os.path.dirname(path), exist_ok=True)
+        for directory in (self.probe_directory, *map(os.path.dirname, self.layout.list_code_files())):
+            os.makedirs(directory, exist_ok=True)
 
     def _list_upper(self) -> Stamps:
         paths = self._call_mirror("list_changed") if self._has_written() else {}

@@ -8,6 +8,9 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import resource
+import signal
+import tempfile
 import threading
 import time
 from collections.abc import Callable
@@ -40,8 +43,17 @@ class Disks:
 
     def check_allocation(self, path: str, size_bytes: int) -> None:
         """Check a request for space, whose failure may leave the disk as it was."""
-        if cause := _find_shortage(path, size_bytes - os.path.getsize(path)):
-            self._on_full(cause)
+        if not _has_room(path, size_bytes - os.path.getsize(path)):
+            self._report(errno.ENOSPC)
+
+    def note_signal(self, thread: int, number: int) -> None:
+        """Notice a write beyond the host's ``ulimit -f``. A limit that the call has set would apply anywhere."""
+        if number != signal.SIGXFSZ:
+            return
+        limit_bytes, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+        with contextlib.suppress(OSError):  # the thread has been killed
+            if resource.prlimit(thread, resource.RLIMIT_FSIZE)[0] == limit_bytes != resource.RLIM_INFINITY:
+                self._on_full(f"its worker allows no file over {limit_bytes:,} bytes (ulimit -f)")
 
     def check(self) -> None:
         """Examine the disks before space is freed. A full one stays so until the host's other calls have noticed."""
@@ -56,10 +68,13 @@ class Disks:
 
     def _examine(self) -> bool:
         for directory in self._directories:
-            if cause := _find_shortage(directory, _MIN_FREE_BYTES):
-                self._on_full(cause)
+            if number := _find_shortage(directory):
+                self._report(number)
                 return True
         return False
+
+    def _report(self, number: int) -> None:
+        self._on_full(f"its worker had no room for its files ({os.strerror(number)})")
 
     def _watch(self) -> None:
         while True:
@@ -68,17 +83,19 @@ class Disks:
             self._examine()
 
 
-def _find_shortage(path: str, needed_bytes: int) -> str | None:
-    number: int | None = None
+def _has_room(path: str, needed_bytes: int) -> bool:
+    disk = os.statvfs(path)
+    return not disk.f_blocks or disk.f_bavail * disk.f_frsize >= needed_bytes
+
+
+def _find_shortage(directory: str) -> int | None:
+    """Return the error that a write would get. Only an attempt shows a quota, and on NFS only when it is closed."""
     try:
-        disk = os.statvfs(path)
-        if disk.f_blocks and disk.f_bavail * disk.f_frsize < needed_bytes:
-            number = errno.ENOSPC
-        else:  # only an attempt shows a quota
-            with open(os.open(path, os.O_TMPFILE | os.O_WRONLY, 0o600), "wb", buffering=0) as probe:
-                os.posix_fallocate(probe.fileno(), 0, _PROBE_BYTES)
+        if not _has_room(directory, _MIN_FREE_BYTES):
+            return errno.ENOSPC
+        with tempfile.TemporaryFile(dir=directory, prefix=".") as probe:
+            os.posix_fallocate(probe.fileno(), 0, _PROBE_BYTES)
     except OSError as exc:
-        number = exc.errno
-    if number in (errno.ENOSPC, errno.EDQUOT):
-        return f"its worker had no room for its files ({os.strerror(number)})"
+        if exc.errno in (errno.ENOSPC, errno.EDQUOT):
+            return exc.errno
     return None

@@ -1,13 +1,13 @@
 """The search for the background jobs of a call. Their later outputs would be lost, or count as another call's.
 
-A server that waits for the next call's request, on a pipe or a socket, is not a job.
+A server that waits for the next call's request, on a pipe or a socket, is not a job. A client of another server is.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from pathlib import Path
 from typing import Final
 
@@ -19,11 +19,16 @@ __all__: list[str] = []
 class Jobs:
     """The descendants of a process.
 
+    Args:
+        pid: The process.
+        bound: The sockets to which it or they have given an address.
+
     Attributes:
         started: The threads and processes that the running call has started.
     """
 
-    def __init__(self, pid: int) -> None:
+    def __init__(self, pid: int, bound: Set[str]) -> None:
+        self._bound: Final = bound
         self.started: Final[set[int]] = set()
         self._pid: Final = pid
         self._inherited: Final = set(list_handles(pid, with_read_only=True))
@@ -58,14 +63,20 @@ class Jobs:
 
     def _is_server(self, pid: int) -> bool:
         """Return whether a process, or one of the call's that has started it, can get requests."""
-        pipes = {handle for handle in list_handles(self._pid) if handle.startswith("pipe:")}
+        own = set(list_handles(self._pid))
+        inlets = {handle for handle in own if handle.startswith("pipe:")} | self._bound
+        may_be_connected = _has_socket(own - self._inherited)
         while pid in self.started:
             with contextlib.suppress(PermissionError):  # it has made itself unreadable
                 handles = set(list_handles(pid, with_read_only=True)) - self._inherited
-                if handles & pipes or any(handle.startswith("socket:") for handle in handles):
+                if handles & inlets or (may_be_connected and _has_socket(handles)):
                     return True
             pid = int(_read_status(pid)["PPid"])
         return False
+
+
+def _has_socket(handles: set[str]) -> bool:
+    return any(handle.startswith("socket:") for handle in handles)
 
 
 def list_unfinished(pid: int) -> set[str]:

@@ -77,11 +77,12 @@ class Server:
         self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
         self._disks: Final = Disks(self._record.add_fault)
-        self._jobs: Final = Jobs(pid)
+        self._jobs: Final = Jobs(pid, self._sockets.own)
         self._has_killed = False
         self._returns_files: Final = surroundings.view is not None and bool(surroundings.view.layout.shared)
         if self._returns_files:
             self._tracer.on_fork = self._note_fork
+            self._tracer.on_signal = self._disks.note_signal
 
     def serve(self) -> None:
         for thread in self._tracer.iter_stopped():
@@ -279,16 +280,25 @@ class Server:
         surroundings = self._surroundings
         if surroundings.view is None or not self._returns_files:
             return
-        if event.operation in (Operation.TEST, Operation.SET_STATUS):
-            if surroundings.is_shared(event.path):
-                self._statuses.note(name, stop.arguments, event.path, stop.thread if is_command else None)
-        elif event.operation not in READING and event.path != os.devnull:
+        if event.operation in READING or event.operation is Operation.SET_STATUS:
+            self._note_status(stop, name, event, is_command=is_command)
+        elif event.path != os.devnull:
             scratch = find_root(event.path, [surroundings.temporary, "/dev/shm"])  # noqa: S108 -- it is only examined
-            self._disks.note_write(scratch or surroundings.view.layout.directory)
+            self._disks.note_write(scratch or surroundings.view.probe_directory)
             if is_command and stop.thread not in self._jobs.started and self._memory.roles[self._pid] == Role.WORKER:
                 self._note_late_write(event.path)
             if event.operation in _FREEING and os.path.isfile(event.path):
                 self._disks.check()
+
+    def _note_status(self, stop: Stop, name: str, event: Event, *, is_command: bool) -> None:
+        if not (is_command or event.operation is Operation.SET_STATUS) or not self._surroundings.is_shared(event.path):
+            return
+        if event.operation is Operation.READ:
+            self._statuses.note_opening(event.path, stop.thread)
+        elif event.operation is Operation.LIST:
+            self._statuses.note_listing(event.path, stop.thread)
+        else:
+            self._statuses.note(name, stop.arguments, event.path, stop.thread if is_command else None)
 
     def _note_interpreters(self, thread: int, program: str, *, is_library: bool) -> None:
         if self._surroundings.is_installed(program):

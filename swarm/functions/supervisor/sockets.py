@@ -34,7 +34,7 @@ class Sockets:
         self._surroundings: Final = surroundings
         self._record: Final = record
         #: The sockets that calls have bound, as ``/proc`` names them, and the addresses that they have chosen.
-        self._own: Final[set[str]] = set()
+        self.own: Final[set[str]] = set()
         #: A call may poll an address until its own server has started, so these are not final.
         self._local: Final[dict[str, Finding]] = {}
         #: The sockets for lookups in a closed network, until they have sent a name.
@@ -55,9 +55,9 @@ class Sockets:
             return
         handle = os.readlink(link)
         if name == "bind":
-            self._own.add(handle)
+            self.own.add(handle)
             if find_listener(address) is None:
-                self._own.add(address)
+                self.own.add(address)
         elif not address.removesuffix("/udp").endswith(f":{_DNS_PORT}"):
             self._note_destination(address, handle, is_library=is_library, is_command=is_command)
         elif self._surroundings.is_isolated:
@@ -83,10 +83,10 @@ class Sockets:
 
     def _note_local(self, address: str) -> bool:
         """Note an address on this machine, and return whether another program listens there."""
-        if address in self._own or address.endswith(":0/udp"):  # a lookup tries that to sort its results
+        if address in self.own or address.endswith(":0/udp"):  # a lookup tries that to sort its results
             return False
         listener = find_listener(address)
-        if f"socket:[{listener}]" in self._own:
+        if f"socket:[{listener}]" in self.own:
             return False
         name = address.removeprefix(self._surroundings.prefix)
         finding = Finding(Kind.LISTENER, f"{identify_listener(listener)} {name}", self._record.state.call)
@@ -106,7 +106,7 @@ class Sockets:
 
     def _iter_findings(self) -> Iterator[Finding]:
         yield from self._lookups.values()
-        yield from (finding for address, finding in self._local.items() if address not in self._own)
+        yield from (finding for address, finding in self._local.items() if address not in self.own)
 
 
 def _read_address(name: str, stop: Stop) -> bytes:

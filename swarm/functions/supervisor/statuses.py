@@ -8,7 +8,8 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from dataclasses import dataclass, field
+from typing import Final
 
 __all__: list[str] = []
 
@@ -23,24 +24,29 @@ _FIND_MODIFICATION_TIME: Final = re.compile(r" -(mmin|mtime|newer\w*) |%[Tt]")
 #: The same holds for these, which use no time unless a command or a script compares two.
 _SHELL_TOOLS: Final = frozenset({"[", "bash", "cp", "dash", "mv", "rm", "test"})
 #: These examine many files, but do not rank them by the times that differ.
-_BULK_TOOLS: Final = frozenset({"chmod", "diff", "du", "grep", "gzip", "make", "rsync", "sort", "tar", "wc", "zip"})
+_ARCHIVERS: Final = frozenset({"7z", "7za", "7zz", "bsdtar", "tar", "zip"})
+_BULK_TOOLS: Final = _ARCHIVERS | {"cat", "chmod", "cmp", "diff", "du", "grep", "gzip", "make", "rsync", "sort", "wc"}
 _COMPARISON: Final = re.compile(r" -[no]t ")
 
 
-class StatusUses(NamedTuple):
-    """One call's paths. See ``Evidence`` for the first two."""
+@dataclass(frozen=True)
+class StatusUses:
+    """One call's paths. See ``Evidence`` for the first three."""
 
-    misread: set[str]
-    examined: set[str]
-    with_mode: set[str]
-    locked: set[str]
+    misread: set[str] = field(default_factory=set)
+    examined: set[str] = field(default_factory=set)
+    opened: set[str] = field(default_factory=set)
+    #: The directories whose times a command has saved in an archive.
+    archived: set[str] = field(default_factory=set)
+    with_mode: set[str] = field(default_factory=set)
+    locked: set[str] = field(default_factory=set)
 
 
 class Statuses:
     """The statuses in a record."""
 
     def __init__(self) -> None:
-        self._uses = StatusUses(set(), set(), set(), set())
+        self._uses = StatusUses()
         self._masks: Final[dict[int, int]] = {}
         self._has_comparison = False
         #: The first directory that a shell has examined in each parent.
@@ -71,19 +77,28 @@ class Statuses:
         elif mask & _OTHER_TIMES or (mask & _MODIFICATION_TIME and os.path.isdir(path)):
             self._uses.misread.add(path)
 
+    def note_opening(self, path: str, command: int) -> None:
+        """Note that a command can get a file's status from its descriptor, which is not observed."""
+        if os.path.isfile(path) and self._find_mask(command, path) == _BASIC_FIELDS:
+            self._uses.opened.add(path)
+
+    def note_listing(self, path: str, command: int) -> None:
+        if _read_program(command) in _ARCHIVERS:
+            self._uses.archived.add(path)
+
     def note_lock(self, path: str) -> None:
         self._uses.locked.add(path)
 
     def take(self) -> StatusUses:
         uses = self._uses
-        self._uses = StatusUses(set(), set(), set(), set())
+        self._uses = StatusUses()
         self._masks.clear()
         self._first.clear()
         self._has_comparison = False
         return uses
 
     def _find_mask(self, pid: int, path: str) -> int:
-        program = os.path.basename(os.readlink(f"/proc/{pid}/exe"))
+        program = _read_program(pid)
         if program in _BULK_TOOLS:
             return 0
         if program not in _SHELL_TOOLS:
@@ -92,3 +107,7 @@ class Statuses:
         if self._has_comparison and os.path.isdir(path) and self._first.setdefault(os.path.dirname(path), path) != path:
             return _MODIFICATION_TIME
         return 0
+
+
+def _read_program(pid: int) -> str:
+    return os.path.basename(os.readlink(f"/proc/{pid}/exe"))

@@ -146,6 +146,7 @@ class Tracer:
         threads: Those that are alive.
         is_stepping: Threads also stop at the system calls that the filter allows.
         on_fork: Gets each new thread or process, before its parent continues.
+        on_signal: Gets a thread and a signal that it is about to receive, even if it ignores that.
     """
 
     def __init__(self, pid: int) -> None:
@@ -153,6 +154,7 @@ class Tracer:
         self.threads: Final = {pid}
         self.is_stepping = False
         self.on_fork: Callable[[int], None] = lambda _: None
+        self.on_signal: Callable[[int, int], None] = lambda *_: None
 
     def iter_stopped(self, pid: int = -1) -> Iterator[int]:
         """Yield each thread that has stopped at a system call, and then resume it, until no thread is left."""
@@ -175,6 +177,7 @@ class Tracer:
                         self.on_fork(child.value)
                     self._resume(thread)
                 else:
+                    self.on_signal(thread, number)
                     self._resume(thread, number)
 
     def _resume(self, thread: int, delivered_signal: int = 0) -> None:

@@ -117,6 +117,17 @@ def case_doubtful_slot(top):
     return attempt(shell, top, f"echo new > {OLDEST % 'a b'}"), None
 
 
+def case_opened_files(top):
+    shell(top, "echo data | tee m z c a k")
+    oldest = "opendir D, q(.); print((sort { open A, $a; open B, $b; -C A <=> -C B } grep /\\w/, readdir D)[-1])"
+    return attempt(shell, top, f"rm $(perl -e '{oldest}')"), None
+
+
+def case_equal_files(top):
+    shell(top, "echo same | tee a b; echo other > c")
+    return attempt(shell, top, "for one in [b-z]; do cmp -s a $one && rm $one; done; true"), shell(top, "echo *")
+
+
 def back_up(top):
     shutil.copytree(top / "in", top / "copy")
     os.remove(top / "in/a")
@@ -131,6 +142,21 @@ def case_backup(top):
 def case_archive(top):
     shell(top, "mkdir -p in/deep; echo data | tee in/a in/b $(seq -f in/deep/%g 50)")
     return attempt(shell, top, "tar cf in.tar in && rm in/a"), shell(top, "tar tf in.tar | wc -l")
+
+
+def case_tar_directory(top):
+    shell(top, "mkdir in")
+    return attempt(shell, top, "tar cf in.tar in"), None
+
+
+def case_zip_directory(top):
+    shell(top, "mkdir -p in/deep")
+    return attempt(shutil.make_archive, top / "in", "zip", top / "in"), None
+
+
+def case_unpacked_archive(top):
+    shell(top, "mkdir in out; echo data > in/a; tar cf in.tar in")
+    return attempt(shell, top, "tar xf in.tar -C out && tar cf again.tar -C out in"), shell(top, "tar xOf again.tar")
 
 
 def case_refused_link(top):
@@ -273,6 +299,30 @@ def case_unnamed_file(top):
 
 def case_background_job(top):
     return attempt(os.system, f"(echo start; tail -f /dev/null; echo end) > {top}/a &"), os.listdir(top)
+
+
+def start_with_socket(top, step):
+    script = f"import signal, socket; own = socket.socket(); {step}; print(flush=True); signal.pause()"
+    process = subprocess.Popen([sys.executable, "-c", script], cwd=top, stdout=subprocess.PIPE)
+    created.add(process)
+    return process.stdout.readline().decode().strip()
+
+
+def case_background_client(top):
+    return attempt(start_with_socket, top, "pass"), None
+
+
+def case_socket_server(top):
+    return attempt(start_with_socket, top, "own.bind(('127.0.0.1', 0)); own.listen()"), None
+
+
+def case_size_limit(top):
+    return attempt(shell, top, f"truncate -s {2 * 10**9} a; echo > b"), os.listdir(top)
+
+
+def case_own_size_limit(top):
+    attempt(shell, top, "ulimit -f 1; head -c 1000 /dev/zero > a")
+    return "", (top / "a").stat().st_size
 
 
 def start_server():
