@@ -1,7 +1,6 @@
-"""How processes hold a file.
+"""How this machine's processes hold a file. Those of other users are visible only to root.
 
-Only root can examine the processes of other users. Their POSIX locks, which databases take, are visible to everyone
-who can read the file, and so are those of other machines on NFS.
+Nothing here opens the file, because closing any descriptor releases all of a process's POSIX locks on it.
 """
 
 from __future__ import annotations
@@ -9,12 +8,10 @@ from __future__ import annotations
 import collections
 import contextlib
 import enum
-import fcntl
 import functools
 import os
 import re
 import shutil
-import stat
 import subprocess
 import sys
 import time
@@ -24,7 +21,7 @@ from types import SimpleNamespace
 from typing import Final
 
 from swarm.process.platform import read_fields
-from swarm.process.reading import can_lock, close_waiting, open_keeping_locks
+from swarm.process.reading import close_waiting
 
 __all__: list[str] = []
 
@@ -76,8 +73,6 @@ class _ProcSurvey:
                 for hold, inode, name in _iter_mappings(pid):
                     if inode == status.st_ino and (has_other_names or name == os.path.basename(path)):
                         holds |= hold
-        if stat.S_ISREG(status.st_mode) and not holds & ~Hold.READING:
-            holds |= _find_record_lock(path)
         return holds
 
     def _add_process(self, pid: str) -> None:
@@ -142,13 +137,6 @@ class Holders:
             )
             vars(_latest).update(survey=survey, started_ns=now_ns, took_ns=time.monotonic_ns() - now_ns)
         return survey
-
-
-def _find_record_lock(path: str) -> Hold:
-    with contextlib.suppress(OSError), open_keeping_locks(path) as file:
-        if can_lock(file.fileno(), fcntl.F_WRLCK) is False:
-            return Hold.SHARED_LOCK if can_lock(file.fileno(), fcntl.F_RDLCK) else Hold.EXCLUSIVE_LOCK
-    return Hold.NONE
 
 
 def _read_descriptor(pid: str, descriptor: str) -> Hold:

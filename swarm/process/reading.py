@@ -19,8 +19,8 @@ from swarm.process.open_files import list_open_files
 
 __all__: list[str] = []
 
-#: Linux's ``struct flock``.
-_LOCK: Final = struct.Struct("hhqqi4x")
+#: Linux's ``struct flock``, for a lock on a whole file.
+_WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
 
 #: The descriptors that wait to be closed, each with its inode and device.
 _waiting: Final[dict[int, tuple[float, ...]]] = {}
@@ -37,11 +37,11 @@ def open_keeping_locks(path: str) -> Iterator[BinaryIO]:
             file.raw.name = path  # type: ignore[attr-defined]
             yield file
     finally:
-        if can_lock(descriptor, fcntl.F_WRLCK):
-            os.close(descriptor)
-        else:
+        if _may_be_locked(descriptor):
             _waiting[descriptor] = os.fstat(descriptor)[1:3]
             close_waiting()
+        else:
+            os.close(descriptor)
 
 
 class LockKeepingPath(PosixPath):
@@ -70,13 +70,12 @@ def _take_waiting(path: str) -> int | None:
     return None
 
 
-def can_lock(descriptor: int, kind: int) -> bool | None:
-    """Return whether no process prevents ``F_RDLCK`` or ``F_WRLCK`` on a whole file, or None if that is unknown."""
+def _may_be_locked(descriptor: int) -> bool:
     if sys.platform == "linux":
         with contextlib.suppress(AttributeError, OSError):  # this build of Python or this file system cannot tell
-            answer = fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _LOCK.pack(kind, os.SEEK_SET, 0, 0, 0))
-            return bool(_LOCK.unpack(answer)[0] == fcntl.F_UNLCK)
-    return None
+            (kind,) = struct.unpack_from("h", fcntl.fcntl(descriptor, fcntl.F_OFD_GETLK, _WHOLE_FILE))
+            return bool(kind != fcntl.F_UNLCK)
+    return True
 
 
 def _close_inherited() -> None:
