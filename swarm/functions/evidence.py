@@ -63,14 +63,13 @@ class Evidence:
         removed = [path for path in lineage & self._examined if path == file or not os.path.lexists(path)]
         groups = {path: _classify(path, is_directory=path != file) for path in removed}
         is_chosen = any(self._was_chosen(path, self._unchanged.get(group), named) for path, group in groups.items())
-        if lineage & self._moved:
-            return Basis.DOUBTFUL if is_chosen else Basis.KNOWN
+        is_moved = bool(lineage & self._moved)
         if is_chosen:
-            return Basis.GUESSED
+            return Basis.DOUBTFUL if is_moved else Basis.GUESSED
         others = self._only_opened.get(_classify(file, is_directory=False))
         if file in self._opened and self._was_chosen(file, others, named):
             return Basis.DOUBTFUL
-        if file in self._read or file in named:
+        if is_moved or file in self._read or file in named:
             return Basis.KNOWN
         return Basis.GUESSED if self._misread or self._unused.keys() & groups.values() else Basis.UNREAD
 

@@ -54,8 +54,8 @@ _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_m
 #: A worker's copy of a file has other values for these.
 _LACKING_FIELDS: Final = ("st_atime", "st_atime_ns", "st_ctime", "st_ctime_ns", "st_nlink")
 _FIELDS_BY_INDEX: Final = {stat.ST_ATIME: "st_atime", stat.ST_CTIME: "st_ctime", stat.ST_MTIME: "st_mtime"}
-#: These only copy a status, and choose nothing by it.
 _ARCHIVING_PACKAGES: Final = ("tarfile", "zipfile")
+#: These only copy a status, and choose nothing by it.
 _COPYING_PACKAGES: Final = ("shutil", *_ARCHIVING_PACKAGES)
 _CREATING: Final = frozenset({Operation.CREATE, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: The number of each kind of optional observation in a report.
@@ -82,9 +82,9 @@ class SupervisedObserver(Reporter):
         #: The index of the call to which new observations belong, and that of each earlier one in this task.
         self._call = 0
         self._first_calls: Final[dict[tuple[Kind, str], int]] = {}
-        #: The inodes whose times the call has used, and those of the directories whose mode or times it has taken over.
+        #: The inodes whose times the call has used, and those of the directories whose modes or archived times it has.
         self._timed: Final[set[int]] = set()
-        self._taken_over: Final[set[int]] = set()
+        self._used_directories: Final[set[int]] = set()
         #: Those whose lacking fields its own code has used, and those whose a library has.
         self._misread: Final[set[int]] = set()
         self._examined: Final[set[int]] = set()
@@ -312,7 +312,7 @@ class SupervisedObserver(Reporter):
         is_directory = stat.S_ISDIR(status[stat.ST_MODE])
         if name == "st_mode":
             if is_directory and self._is_own(find_inquirer()):
-                self._taken_over.add(status.st_ino)
+                self._used_directories.add(status.st_ino)
             return
         if not self._supervisor.is_recording or (inquirer := find_inquirer()).f_code.co_name == "path_stats":
             return
@@ -322,7 +322,7 @@ class SupervisedObserver(Reporter):
             return
         package = get_package(inquirer)
         if is_directory and package in _ARCHIVING_PACKAGES:
-            self._taken_over.add(status.st_ino)
+            self._used_directories.add(status.st_ino)
         elif package not in _COPYING_PACKAGES:
             inodes = self._misread if self._is_own(inquirer) else self._examined
             inodes.add(status.st_ino)
@@ -363,7 +363,7 @@ class SupervisedObserver(Reporter):
         view.evidence = Evidence(operations, misread, examined, statuses.opened)
         view.with_mode = statuses.with_mode
         view.locked = statuses.locked
-        directories = statuses.archived | _take_paths(self._taken_over, operations)
+        directories = statuses.archived | _take_paths(self._used_directories, operations)
         directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
         if self._is_in_call():
             for path in (*sorted(misread)[:1], *filter(view.has_directory, directories)):

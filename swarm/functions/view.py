@@ -124,11 +124,6 @@ class View:
         """True if the process must be replaced. After a fault, it may have files that nothing has recorded."""
         return self.fault is not None or (bool(self._upper) and len(self._stamps) > _MAX_UPPER_ENTRIES)
 
-    @property
-    def probe_directory(self) -> str:
-        """A directory on the disk that has the shared files, in which the supervisor tests for free space."""
-        return self.layout.directory
-
     def install_hooks(self) -> None:
         """Observe Python's functions, in a process that is not supervised."""
         if self.layout.shared:

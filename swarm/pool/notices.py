@@ -48,7 +48,7 @@ _TEXTS: Final = {
     Kind.ACCOUNT: ("looked up a user or a group of this machine", "Look that up first, and pass it as an argument."),
     Kind.ATTRIBUTES: (
         "used attributes that do not travel, such as st_ctime, hard links, or a directory's mode or times",
-        "Read or set them in the program instead.",
+        "Read or set them in the program, and archive files without their directories.",
     ),
     Kind.FINALIZER: (
         "registered finalizers, which workers do not run",

@@ -1,4 +1,4 @@
-"""How this machine's processes hold a file. Those of other users are visible only to root.
+"""How this machine's processes hold a file. For those of other users, only root sees more than the locks.
 
 Nothing here opens the file, because closing any descriptor releases all of a process's POSIX locks on it.
 """
@@ -30,6 +30,10 @@ _VALIDITY: Final = 20
 _SHARED_MAPPING: Final = re.compile(rb" r([w-])[x-]s \S+ \S+ (\d+) +(/.*)")
 _FLAGS: Final = re.compile(rb"flags:\s+(\d+)")
 _LOCK: Final = re.compile(rb"lock:.* (READ|WRITE) ")
+#: A line of ``/proc/locks``: the kind, the device and the inode.
+_LISTED_LOCK: Final = re.compile(r"(?m)^\d+: (?:FLOCK|OFDLCK|POSIX) +\w+ +(READ|WRITE) \S+ (\w+):(\w+):(\d+) ")
+#: Reading that file takes about 20 ms, and delays every process that wants a lock.
+_LOCKS_VALID_NS: Final = 250_000_000
 _LSOF_TIMEOUT_S: Final = 60
 
 
@@ -73,6 +77,9 @@ class _ProcSurvey:
                 for hold, inode, name in _iter_mappings(pid):
                     if inode == status.st_ino and (has_other_names or name == os.path.basename(path)):
                         holds |= hold
+        if not holds & ~Hold.READING and status.st_ino in _list_locks(time.monotonic_ns() // _LOCKS_VALID_NS):
+            locks = _list_locks(time.monotonic_ns()).get(status.st_ino, {})
+            holds |= locks.get(_find_device(path), Hold.NONE)
         return holds
 
     def _add_process(self, pid: str) -> None:
@@ -137,6 +144,30 @@ class Holders:
             )
             vars(_latest).update(survey=survey, started_ns=now_ns, took_ns=time.monotonic_ns() - now_ns)
         return survey
+
+
+@functools.lru_cache(maxsize=2)
+def _list_locks(_time: int) -> dict[int, dict[str, Hold]]:
+    """Return the locks of all users, by inode and device."""
+    locks: dict[int, dict[str, Hold]] = {}
+    with contextlib.suppress(OSError):  # some containers hide the file
+        for kind, major, minor, inode in _LISTED_LOCK.findall(Path("/proc/locks").read_text()):
+            devices = locks.setdefault(int(inode), collections.defaultdict(lambda: Hold.NONE))
+            devices[f"{int(major, 16)}:{int(minor, 16)}"] |= Hold.SHARED_LOCK if kind == "READ" else Hold.EXCLUSIVE_LOCK
+    return locks
+
+
+def _find_device(path: str) -> str:
+    """Return the device of a file's mount, which is not that of ``stat`` on Btrfs or an overlay."""
+    try:
+        descriptor = os.open(path, os.O_PATH)  # closing this kind releases no lock
+    except OSError:
+        return ""
+    try:
+        (mount,) = re.findall(r"mnt_id:\s+(\d+)", Path(f"/proc/self/fdinfo/{descriptor}").read_text())
+    finally:
+        os.close(descriptor)
+    return "".join(re.findall(rf"(?m)^{mount} \d+ (\S+)", Path("/proc/self/mountinfo").read_text(errors="replace")))
 
 
 def _read_descriptor(pid: str, descriptor: str) -> Hold:

@@ -35,6 +35,8 @@ FIXED = {
     "backup": ("", "copy/a copy/b in/b"),
     "equal_files": ("", "a c"),
     "unpacked_archive": ("", "data"),
+    "archived_files": ("", "in/a"),
+    "paired_server": ("", None),
     "socket_server": ("", None),
     "own_size_limit": ("", 512),
     "locked_rows": ("", "3"),

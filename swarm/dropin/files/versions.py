@@ -79,7 +79,7 @@ def is_unchanged(path: str, use: Use, seen: Node) -> bool:
 
 
 def is_reusable(path: str, use: Use, seen: Node) -> bool:
-    """Return the same for an earlier run's call. A file that was new or mapped may have changed with the same times."""
+    """Return whether an earlier run's result is still valid for a path. A new or mapped file may keep its times."""
     if use is Use.STATUS or not seen.is_recent or seen.content is None:
         return is_unchanged(path, use, seen)
     return not is_mapped(path, seen.changed_ns) and is_unchanged(path, use, replace(seen, changed_ns=0))

@@ -44,11 +44,6 @@ class FetchingView(View):
         self._holds_files = False
         super().__init__(msgspec.structs.replace(layout, shared=layout.offered, empty=()), prefix)
 
-    @property
-    def probe_directory(self) -> str:
-        """One that calls do not list, because a probe has a name on NFS."""
-        return self.prefix + ORIGINALS_LAYER
-
     def attach(self, call_mirror: Callable[..., Any], is_shared: Callable[[str], bool], state: Any) -> None:
         """Begin to use a supervisor, given the ``State`` that it shares with this process."""
         self._call_mirror = call_mirror
@@ -119,7 +114,7 @@ class FetchingView(View):
 
     def _copy_layers(self) -> None:
         """Create only directories, because a keeper cannot restore the files that a job replaces."""
-        for directory in (self.probe_directory, *map(os.path.dirname, self.layout.list_code_files())):
+        for directory in (self.prefix + ORIGINALS_LAYER, *map(os.path.dirname, self.layout.list_code_files())):
             os.makedirs(directory, exist_ok=True)
 
     def _list_upper(self) -> Stamps:

@@ -14,7 +14,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import BinaryIO, Final
 
 __all__: list[str] = []
 
@@ -25,9 +25,15 @@ _INTERVAL_S: Final = 0.1
 
 
 class Disks:
-    """The disks to which a process has written. ``on_full`` gets the cause, perhaps in another thread."""
+    """The disks to which a process has written.
 
-    def __init__(self, on_full: Callable[[str], None]) -> None:
+    Args:
+        on_full: Gets the cause, perhaps in another thread.
+        unlisted: A directory that calls never list, if there is one. Only there may a probe have a name, as on NFS.
+    """
+
+    def __init__(self, on_full: Callable[[str], None], unlisted: str | None) -> None:
+        self._unlisted: Final = unlisted
         self._on_full: Final = on_full
         self._directories: frozenset[str] = frozenset()
         self._is_writing: Final = threading.Event()
@@ -68,7 +74,7 @@ class Disks:
 
     def _examine(self) -> bool:
         for directory in self._directories:
-            if number := _find_shortage(directory):
+            if number := _find_shortage(directory, may_name=directory == self._unlisted):
                 self._report(number)
                 return True
         return False
@@ -88,14 +94,18 @@ def _has_room(path: str, needed_bytes: int) -> bool:
     return not disk.f_blocks or disk.f_bavail * disk.f_frsize >= needed_bytes
 
 
-def _find_shortage(directory: str) -> int | None:
-    """Return the error that a write would get. Only an attempt shows a quota, and on NFS only when it is closed."""
+def _find_shortage(directory: str, *, may_name: bool) -> int | None:
+    """Return the error that a write would get. A quota shows only when writing, and on NFS only when closing."""
     try:
         if not _has_room(directory, _MIN_FREE_BYTES):
             return errno.ENOSPC
-        with tempfile.TemporaryFile(dir=directory, prefix=".") as probe:
+        with tempfile.TemporaryFile(dir=directory) if may_name else _open_unnamed(directory) as probe:
             os.posix_fallocate(probe.fileno(), 0, _PROBE_BYTES)
     except OSError as exc:
         if exc.errno in (errno.ENOSPC, errno.EDQUOT):
             return exc.errno
     return None
+
+
+def _open_unnamed(directory: str) -> BinaryIO:
+    return open(os.open(directory, os.O_TMPFILE | os.O_WRONLY, 0o600), "wb", buffering=0)

@@ -32,6 +32,16 @@ class Jobs:
         self.started: Final[set[int]] = set()
         self._pid: Final = pid
         self._inherited: Final = set(list_handles(pid, with_read_only=True))
+        #: The sockets that the process had at those starts. If only a child still has one, that is its end of a pair.
+        self._passed: Final[set[str]] = set()
+
+    def note_start(self, child: int) -> None:
+        self.started.add(child)
+        self._passed.update(_iter_sockets(self._pid))
+
+    def end_call(self) -> None:
+        self.started.clear()
+        self._passed.clear()
 
     def find(self) -> dict[int, str]:
         """Return the name of each job, by its process ID."""
@@ -64,19 +74,23 @@ class Jobs:
     def _is_server(self, pid: int) -> bool:
         """Return whether a process, or one of the call's that has started it, can get requests."""
         own = set(list_handles(self._pid))
-        inlets = {handle for handle in own if handle.startswith("pipe:")} | self._bound
-        may_be_connected = _has_socket(own - self._inherited)
+        inlets = {handle for handle in own if handle.startswith("pipe:")} | (self._passed - own) | self._bound
+        is_listening = not own.isdisjoint(self._bound)
         while pid in self.started:
             with contextlib.suppress(PermissionError):  # it has made itself unreadable
                 handles = set(list_handles(pid, with_read_only=True)) - self._inherited
-                if handles & inlets or (may_be_connected and _has_socket(handles)):
+                if handles & inlets or (is_listening and any(_iter_sockets(pid))):
                     return True
             pid = int(_read_status(pid)["PPid"])
         return False
 
 
-def _has_socket(handles: set[str]) -> bool:
-    return any(handle.startswith("socket:") for handle in handles)
+def _iter_sockets(pid: int) -> Iterator[str]:
+    with contextlib.suppress(OSError):  # it has ended, or has made itself unreadable
+        for descriptor in os.listdir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(FileNotFoundError):
+                if (handle := os.readlink(f"/proc/{pid}/fd/{descriptor}")).startswith("socket:"):
+                    yield handle
 
 
 def list_unfinished(pid: int) -> set[str]:

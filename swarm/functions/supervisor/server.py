@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from swarm.content.environment import Clearance, Kind, Supervision
-from swarm.content.layout import find_root
+from swarm.content.layout import ORIGINALS_LAYER, find_root
 from swarm.functions.file_events import READING, WRITING_FLAGS, Operation, decode_flags
 from swarm.functions.supervisor.commands import Commands
 from swarm.functions.supervisor.disks import Disks
@@ -76,7 +76,8 @@ class Server:
         self._fetches: Final = Fetches(surroundings, self._record, self._list_open)
         self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
-        self._disks: Final = Disks(self._record.add_fault)
+        self._originals: Final = surroundings.prefix + ORIGINALS_LAYER if surroundings.is_fetching else None
+        self._disks: Final = Disks(self._record.add_fault, self._originals)
         self._jobs: Final = Jobs(pid, self._sockets.own)
         self._has_killed = False
         self._returns_files: Final = surroundings.view is not None and bool(surroundings.view.layout.shared)
@@ -134,7 +135,7 @@ class Server:
         self._check_unfinished()
         for path in self._jobs.iter_written():
             self._note_late_write(path)
-        self._jobs.started.clear()
+        self._jobs.end_call()
         self._has_killed = self._memory.state.has_forked = False
         fault = self._record.fault
         self._record.fault = None
@@ -160,7 +161,7 @@ class Server:
 
     def _note_fork(self, child: int) -> None:
         if self._memory.roles[self._pid] != Role.LIBRARY:
-            self._jobs.started.add(child)
+            self._jobs.note_start(child)
             self._memory.state.has_forked = True
 
     def _handle(self, stop: Stop) -> None:
@@ -284,7 +285,7 @@ class Server:
             self._note_status(stop, name, event, is_command=is_command)
         elif event.path != os.devnull:
             scratch = find_root(event.path, [surroundings.temporary, "/dev/shm"])  # noqa: S108 -- it is only examined
-            self._disks.note_write(scratch or surroundings.view.probe_directory)
+            self._disks.note_write(scratch or self._originals or surroundings.view.layout.directory)
             if is_command and stop.thread not in self._jobs.started and self._memory.roles[self._pid] == Role.WORKER:
                 self._note_late_write(event.path)
             if event.operation in _FREEING and os.path.isfile(event.path):

@@ -23,8 +23,8 @@ _FIND_OTHER_TIMES: Final = re.compile(r" -([aBc](min|newer|time)|newer[aBc]\w|us
 _FIND_MODIFICATION_TIME: Final = re.compile(r" -(mmin|mtime|newer\w*) |%[Tt]")
 #: The same holds for these, which use no time unless a command or a script compares two.
 _SHELL_TOOLS: Final = frozenset({"[", "bash", "cp", "dash", "mv", "rm", "test"})
-#: These examine many files, but do not rank them by the times that differ.
 _ARCHIVERS: Final = frozenset({"7z", "7za", "7zz", "bsdtar", "tar", "zip"})
+#: These examine many files, but do not rank them by the times that differ.
 _BULK_TOOLS: Final = _ARCHIVERS | {"cat", "chmod", "cmp", "diff", "du", "grep", "gzip", "make", "rsync", "sort", "wc"}
 _COMPARISON: Final = re.compile(r" -[no]t ")
 

@@ -7,6 +7,7 @@ import json
 import mmap
 import os
 import shutil
+import socket
 import sqlite3
 import stat
 import subprocess
@@ -152,6 +153,11 @@ def case_tar_directory(top):
 def case_zip_directory(top):
     shell(top, "mkdir -p in/deep")
     return attempt(shutil.make_archive, top / "in", "zip", top / "in"), None
+
+
+def case_archived_files(top):
+    shell(top, "mkdir in; echo data > in/a")
+    return attempt(shell, top, "tar cf in.tar in/*"), shell(top, "tar tf in.tar")
 
 
 def case_unpacked_archive(top):
@@ -301,7 +307,19 @@ def case_background_job(top):
     return attempt(os.system, f"(echo start; tail -f /dev/null; echo end) > {top}/a &"), os.listdir(top)
 
 
+def start_with_pair():
+    own, other = socket.socketpair()
+    with other:
+        created.update([own, subprocess.Popen(["cat"], stdin=other)])
+    return ""
+
+
+def case_paired_server(_top):
+    return attempt(start_with_pair), None
+
+
 def start_with_socket(top, step):
+    created.update(socket.socketpair())  # as an event loop has
     script = f"import signal, socket; own = socket.socket(); {step}; print(flush=True); signal.pause()"
     process = subprocess.Popen([sys.executable, "-c", script], cwd=top, stdout=subprocess.PIPE)
     created.add(process)

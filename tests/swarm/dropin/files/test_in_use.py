@@ -14,6 +14,7 @@ import time
 import pytest
 from msgspec.structs import replace
 
+from harness.scene import until
 from harness.tied import tied
 from swarm.content.cid import raw_cid
 from swarm.content.file_archive import Action, Basis, Entry
@@ -32,7 +33,7 @@ from swarm.process.holders import Hold, Holders, LsofSurvey
 from tests.swarm.dropin.files.test_returned import pack, receive
 from tests.swarm.dropin.files.test_sending import Root
 
-#: conda-forge's Python lacks this constant of Linux.
+#: Some builds of Python lack this constant of Linux.
 OFD_SETLK = 37
 
 
@@ -71,16 +72,17 @@ def test_a_file_of_another_process_stays_until_that_has_closed_it(path, script, 
 
 @pytest.mark.parametrize(("kind", "hold"), [(fcntl.F_RDLCK, Hold.SHARED_LOCK), (fcntl.F_WRLCK, Hold.EXCLUSIVE_LOCK)])
 def test_the_lock_of_an_invisible_process_counts(path, kind, hold):
-    """A descriptor on its way through a socket is in no process's table, like one of another user or machine."""
+    """A descriptor on its way through a socket is in no process's table, like one of another user."""
     sender, receiver = socket.socketpair()
     with sender, receiver:
         with path.open("r+") as file:
             fcntl.fcntl(file, OFD_SETLK, struct.pack("hhqqi4x", kind, os.SEEK_SET, 0, 0, 0))
             socket.send_fds(sender, [b"."], [file.fileno()])
-        assert Holders(time.monotonic_ns()).find(str(path)) is hold
+        until(lambda: Holders(time.monotonic_ns()).find(str(path)) is hold, "the lock")
         with pytest.raises(SwarmError, match="a process here has locked"):
             receive([pack(path, b"", Action.DELETE, b"old")], [path.parent])
     assert path.read_text() == "old"
+    assert Holders(time.monotonic_ns()).find(str(path)) is Hold.NONE
 
 
 @pytest.mark.slow
