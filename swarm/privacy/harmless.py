@@ -23,8 +23,10 @@ _FIELD: Final = compile_lazily(r"""(?<![\w.-])(?:[\w.-]++(?=["']? ?[=:])|--[\w-]
 #: A login, as in ``user:password@tcp(host)``, ``user/password@host``, ``-u user:password`` or ``-uuser -ppassword``.
 _LOGIN: Final = compile_lazily(
     r"(?:\w:|(?<![\w/.-])\w++/)[^\s/@]{1,200}@\w"
-    r"""|(?<!\S)(?:-u ?|--user[ =])["']?[A-Za-z][\w.@-]*+(?::| -p ?)[^\s$-]"""
+    r"""|(?<!\S)(?:-u ?|--user[ =])["']?[A-Za-z][\w.@-]*+(?:[:,]| -p ?)[^\s$-]"""
 )
+#: A password after ``-P`` or in Samba's ``user%password``, or words that may be a recovery phrase.
+_PASSWORD: Final = compile_lazily(r"(?<!\S)-[Pp] ?[A-Za-z]+\d|^[\w.-]+%[A-Za-z]\S{5,}$|^[a-z]{3,8}( [a-z]{3,8}){3,}$")
 #: A key or a UUID, even if it is written in groups.
 _HEXADECIMAL: Final = compile_lazily(r"(?i)(?=[\d:-]{0,32}[a-f])(?:[\da-f]{2}[:-]?){12}")
 #: A shorter word, such as ``Xmx4g`` or ``py3k``, cannot be told from a random one. A fraction's digits are skipped.
@@ -52,7 +54,9 @@ def is_harmless(name: str, value: str, known: Mapping[bytes, str]) -> bool:
         return False
     if name.startswith(FUNCTION_PREFIX):
         return True
-    return not _names_secret(name, text) and all(map(_is_readable, _LONG_WORD.findall(text)))
+    if _PASSWORD.search(text) or _names_secret(name, text):
+        return False
+    return all(map(_is_readable, _LONG_WORD.findall(text)))
 
 
 def _omit_path(match: re.Match[str]) -> str:

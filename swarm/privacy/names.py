@@ -28,7 +28,7 @@ _STORE_NAME: Final = compile_lazily(
     r"([ ._(-]+(\d++|backup|copy|export|old)\)?)*(\.(csv|docx?|json|od[st]|tsv|txt|xlsx?|xml|ya?ml))?(\.(age|bak|gpg))?"
     r"|.+\.(1pif|1pux|kdb|keychain(-db)?|keyring|keystore|kwl|psafe3)|(1password|bitwarden|lastpass).?export.*"
     r"|key[34]\.db|login data|wallet\.dat|\.vault-token"
-    r"|(stored_)?tokens?|.*_credentials\.csv|rclone\.conf"
+    r"|(stored_)?tokens?|.*_credentials\.csv|rclone\.conf|wg\d+\.conf|wp-config\.php|_?(netrc|pgpass)(\.(conf|txt))?"
 )
 _STORE_DIRECTORY: Final = compile_lazily(r"\.?password-store|.+\.opvault|\.(mozilla|pki|thunderbird)|kwalletd")
 

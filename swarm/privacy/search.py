@@ -38,14 +38,16 @@ _FURTHER_FORMATS: Final = (
 #: An unbounded repetition would take quadratic time.
 _BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
 _TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
+_CURL_LOGIN: Final = compile_lazily(rb"""curl [^\n]{0,200}?(?<= )(?:-u ?|--user )["']?([\w.@-]+):([^\s"'$]{6,200})""")
 _URL_CREDENTIALS: Final = compile_lazily(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
-#: The end of a name, and its value: in quotes, up to the end of a line or a parameter, in an element of XML, or as a
-#: pickle's next string. A ``<token>`` is usually a word of a corpus.
+#: The end of a name, and its value: in quotes, up to the end of a line or a parameter, in SQL, in an element of XML, or
+#: as a pickle's next string. A ``<token>`` is usually a word of a corpus.
 _ASSIGNMENT: Final = compile_lazily(
     rb"""(?P<ending>pass(?:word\d?|wd|phrase)?|pwd?|secret(?:_value)?|token|key(?<=[\w?&-]key)
         |auth(?:orization)?|cookies?|credentials?|jwt|sess(?:ion)?(?:_?id)?|sid|sig(?:nature)?)
     (?:(?:\\?["'])?[ ]*(?::[ ]*str[ ]*)?[:=][ ]*
         (?:b?\\?["'](?P<quoted>[^"'\r\n\\]{6,200})\\?["']|(?P<bare>[\w+/.@!$#%*-]{6,200}=*)(?=[;&\r\n\x94"']|\Z))
+    |(?<=password)[ ]'(?P<literal>[^'\s]{6,200})'
     |(?<!token)>(?P<element>[^<\s]{6,200})</
     |\x94\x8c(?P<length>[\x06-\xc8]))""",
     re.VERBOSE,
@@ -84,6 +86,8 @@ def _search_formats(data: bytes) -> Iterator[str]:
             yield "an access token"
         if any(map(_has_password, _URL_CREDENTIALS.finditer(chunk))):
             yield "a URL with a password"
+        if any(map(_has_password, _CURL_LOGIN.finditer(chunk))):
+            yield "a command with a password"
 
 
 def _is_token(match: re.Match[bytes]) -> bool:
@@ -102,7 +106,7 @@ def _is_token(match: re.Match[bytes]) -> bool:
 def _has_password(match: re.Match[bytes]) -> bool:
     if match[2] is None:
         return is_random(match[1].decode())
-    return not is_placeholder(match[2].decode())
+    return not is_placeholder(match[2].decode(errors="replace"))
 
 
 def _search_assignments(data: bytes) -> Iterator[str]:

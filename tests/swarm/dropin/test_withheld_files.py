@@ -21,7 +21,10 @@ def directory(tmp_path, monkeypatch):
 def test_stores_of_passwords_are_told_from_ordinary_files(tmp_path):
     ordinary = dict.fromkeys(["passwords.py", "password_strength.csv", "keys.txt", "tokens/1.txt"], "1\n")
     ordinary["corpus.xml"] = "<token>state-of-the-art</token><password>${env.PASSWORD}</password>"
-    files = invented_secrets.FILES | ordinary
+    ordinary["upload.sh"] = 'curl -u "maria:$PASSWORD" https://example.org'
+    files = invented_secrets.FILES | ordinary | dict.fromkeys(["pgpass", "netrc.txt", "wg0.conf", "wp-config.php"], "1")
+    files["init.sql"] = "CREATE USER app WITH PASSWORD 'Xk29fjQp7Lq';"
+    files["fetch.sh"] = "curl -s -u maria:Xk29fjQp7Lr https://example.org"
     write_files(tmp_path, files)
 
     assert {name for name in files if decide_file(tmp_path / name, {}).reason is None} == {*ordinary}

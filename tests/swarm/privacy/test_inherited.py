@@ -24,6 +24,11 @@ SECRETS = VARIABLES | {
     "MYSQL_OPTIONS": "-umaria -psunflower",
     "RECOVERY_PHRASE": "apple tree house river moon star",
     "BASH_FUNC_query%%": "() { sqlplus maria/sunflower@lab; }",
+    "LFTP_ARGS": "-u maria,Spring2026 ftp.example.org",
+    "SQLCMD_ARGS": "-S db -U sa -P Harbour2026",
+    "SMB_USER": "maria%Autumn2026",
+    "GMAIL_APP": "qhzk wmvb trxp lnsd",
+    "WALLET_WORDS": "apple tree house river moon star",
     "ROUTER": "x7#Kp!2$qL",
     "BASH_FUNC_deploy%%": f"() {{ curl -u {RANDOM}; }}",
 }
