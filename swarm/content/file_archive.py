@@ -92,6 +92,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     #: The new content may depend on the old, so an equal change by another call is a lost update.
     was_read: bool = False
     #: Python has seen the file being written, and not being read. Otherwise, an equal change is ambiguous.
+    #: For a directory, it means that the call has changed the mode of an existing one.
     is_certain: bool = False
     #: Whether the call has left outputs on the worker. Version 0.4.0 does not say, nor does a call that only adds.
     has_unshared: bool | None = None

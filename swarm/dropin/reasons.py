@@ -367,7 +367,7 @@ UNREAD_FILE: Final = Obstacle(
 )
 GUESSED_FILE: Final = Obstacle(
     UNREAD_FILE.kind,
-    "it seems to choose a file to delete or replace by times that differ on workers:\n  {}",
+    "it seems to choose a file to delete or replace by times or owners that differ on workers:\n  {}",
     "Choose the file in the program.",
 )
 LINKED_FILE: Final = Obstacle("files", "it uses a file with several hard links, which are copies on workers:\n  {}")

@@ -32,6 +32,7 @@ class Evidence:
         misread: The paths of which it has used a part of the status that differs from the caller's.
         examined: Those of which it may have, because a command or a library has asked for that.
         opened: The files that a command has opened. It probably wants only their content.
+        with_owner: The files whose owners it has used. All copies belong to the worker's user.
     """
 
     def __init__(
@@ -40,11 +41,13 @@ class Evidence:
         misread: Collection[str],
         examined: Collection[str],
         opened: Collection[str],
+        with_owner: Collection[str],
     ) -> None:
         self._operations: Final = operations
         self._misread: Final = set(misread)
         self._examined: Final = set(examined)
         self._opened: Final = set(opened)
+        self._with_owner: Final = set(with_owner)
 
     def judge(self, entry: Entry, named: Collection[str]) -> Basis:
         """Return the basis of a change, given the paths among the call's arguments."""
@@ -66,12 +69,13 @@ class Evidence:
         is_moved = bool(lineage & self._moved)
         if is_chosen:
             return Basis.DOUBTFUL if is_moved else Basis.GUESSED
-        others = self._only_opened.get(_classify(file, is_directory=False))
-        if file in self._opened and self._was_chosen(file, others, named):
+        if self._was_opened_among_others(file, named):
             return Basis.DOUBTFUL
         if is_moved or file in self._read or file in named:
             return Basis.KNOWN
-        return Basis.GUESSED if self._misread or self._unused.keys() & groups.values() else Basis.UNREAD
+        if self._misread or lineage & self._with_owner or self._unused.keys() & groups.values():
+            return Basis.GUESSED
+        return Basis.UNREAD
 
     def _judge_overwrite(self, file: str, lineage: set[str]) -> Basis:
         if any(_classify(path, is_directory=True) in self._unused for path in lineage & self._misread):
@@ -80,6 +84,11 @@ class Evidence:
             return Basis.DOUBTFUL
         # Without a listing, the program has computed the name of an output, and overwrites that of an earlier run.
         return Basis.UNREAD if os.path.dirname(file) in self._listed else Basis.KNOWN
+
+    def _was_opened_among_others(self, file: str, named: Collection[str]) -> bool:
+        if file not in self._opened:
+            return False
+        return self._was_chosen(file, self._only_opened.get(_classify(file, is_directory=False)), named)
 
     def _was_chosen(self, path: str, others: set[str] | None, named: Collection[str]) -> bool:
         """Return whether a listing or the arguments have offered a path beside similar ones that have stayed."""

@@ -53,6 +53,8 @@ _CODE_SEARCHES: Final = (
 _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns")
 #: A worker's copy of a file has other values for these.
 _LACKING_FIELDS: Final = ("st_atime", "st_atime_ns", "st_ctime", "st_ctime_ns", "st_nlink")
+#: It has others for these too, but a program that uses them may only be giving a new version the same owner.
+_OWNER_FIELDS: Final = ("st_gid", "st_uid")
 _FIELDS_BY_INDEX: Final = {stat.ST_ATIME: "st_atime", stat.ST_CTIME: "st_ctime", stat.ST_MTIME: "st_mtime"}
 _ARCHIVING_PACKAGES: Final = ("tarfile", "zipfile")
 #: These only copy a status, and choose nothing by it.
@@ -88,6 +90,8 @@ class SupervisedObserver(Reporter):
         #: Those whose lacking fields its own code has used, and those whose a library has.
         self._misread: Final[set[int]] = set()
         self._examined: Final[set[int]] = set()
+        #: Those whose owners its own code has used.
+        self._with_owner: Final[set[int]] = set()
 
     @property
     def is_stopped(self) -> bool:
@@ -112,7 +116,7 @@ class SupervisedObserver(Reporter):
         if self._view is not None and self._view.layout.shared:
             os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
         if self._in_place is not None or (self._view is not None and self._view.layout.shared):
-            for field in {*_STATUS_FIELDS, *_LACKING_FIELDS}:
+            for field in {*_STATUS_FIELDS, *_LACKING_FIELDS, *_OWNER_FIELDS}:
                 self._watch_field(field)
             self._watch_indexes()
 
@@ -313,7 +317,14 @@ class SupervisedObserver(Reporter):
         if name == "st_mode":
             if is_directory and self._is_own(find_inquirer()):
                 self._used_directories.add(status.st_ino)
-            return
+        elif name in _OWNER_FIELDS:
+            if self._view is not None and self._is_own(find_inquirer()):
+                self._with_owner.add(status.st_ino)
+        else:
+            self._note_time(name, status, is_directory=is_directory)
+
+    def _note_time(self, name: str, status: os.stat_result, *, is_directory: bool) -> None:
+        """Note the use of a time, or of the number of links."""
         if not self._supervisor.is_recording or (inquirer := find_inquirer()).f_code.co_name == "path_stats":
             return
         if name in _STATUS_FIELDS:
@@ -354,19 +365,20 @@ class SupervisedObserver(Reporter):
         operations = record.uses.operations
         statuses = record.statuses
         misread = statuses.misread | _take_paths(self._misread, operations)
+        with_owner = sorted(filter(view.has_original, _take_paths(self._with_owner, operations)))
         examined = statuses.examined | _take_paths(self._examined, operations)
         if misread:
             created = {path for operation, path in operations if operation in _CREATING}
             misread = {
                 one for one in misread if view.has_original(one) or (one not in created and os.path.lexists(one))
             }
-        view.evidence = Evidence(operations, misread, examined, statuses.opened)
+        view.evidence = Evidence(operations, misread, examined, statuses.opened, with_owner)
         view.with_mode = statuses.with_mode
         view.locked = statuses.locked
         directories = statuses.archived | _take_paths(self._used_directories, operations)
         directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
         if self._is_in_call():
-            for path in (*sorted(misread)[:1], *filter(view.has_directory, directories)):
+            for path in (*sorted(misread)[:1], *with_owner[:1], *filter(view.has_directory, directories)):
                 self._add(Kind.ATTRIBUTES, self._shorten(path))
             self._note_copied_directories(view, record)
 

@@ -317,10 +317,15 @@ class View:
         is_lost = new.entry.path in self.with_mode and bool(stat.S_IMODE(status.st_mode) & ~0o777)
         if new.entry.action is Action.FILE:
             is_lost |= status.st_nlink > 1 and old is None
-        elif self.is_fetching and old is not None and old.entry.action is Action.DIRECTORY:
-            is_lost |= bool((status.st_mode ^ posix.lstat(str(old.source), dir_fd=UNOBSERVED).st_mode) & 0o077)
-        if is_lost:
+        if is_lost or self._has_other_access(new, old):
             self.findings.add((Kind.ATTRIBUTES, new.entry.path.removeprefix(self.prefix)))
+
+    def _has_other_access(self, new: Stored, old: Stored | None) -> bool:
+        """Return whether other users' access to one of the caller's directories has changed."""
+        if not self.is_fetching or old is None or not old.entry.action is new.entry.action is Action.DIRECTORY:
+            return False
+        before, after = (posix.lstat(path, dir_fd=UNOBSERVED).st_mode for path in (str(old.source), new.entry.path))
+        return bool((before ^ after) & 0o077)
 
     def _check_outputs(self, changes: Sequence[Stored]) -> Sequence[Stored]:
         """Say in a call's changes whether it has left outputs here, because its removals must then not be applied."""
@@ -426,8 +431,9 @@ class View:
         self._check_status(new, old)
         if new.entry.action is Action.FILE:
             yield from filter(None, [_describe_file(old, new, access)])
-        elif new.entry.action is Action.DIRECTORY and old is None:
-            yield new._replace(entry=replace(new.entry, mode=posix.lstat(path).st_mode & 0o777))
+        elif new.entry.action is Action.DIRECTORY and (old is None or self._has_other_access(new, old)):
+            mode = posix.lstat(path).st_mode & 0o777
+            yield new._replace(entry=replace(new.entry, mode=mode, is_certain=old is not None))
         elif old is None or old.entry != new.entry:
             yield new
 

@@ -47,7 +47,7 @@ _TEXTS: Final = {
     ),
     Kind.ACCOUNT: ("looked up a user or a group of this machine", "Look that up first, and pass it as an argument."),
     Kind.ATTRIBUTES: (
-        "used attributes that do not travel, such as st_ctime, hard links, or a directory's mode or times",
+        "used attributes that do not travel, such as st_ctime, owners, hard links, or a directory's mode or times",
         "Read or set them in the program, and archive files without their directories.",
     ),
     Kind.FINALIZER: (
@@ -69,6 +69,8 @@ class Notices:
         self._remedies: Final = remedies or {}
         #: The kinds of differences that sharing each path would remove.
         self.suggested_paths: Final[dict[str, set[Kind]]] = collections.defaultdict(set)
+        #: Whether all hosts fetch files. Naming any path ends that, so advice must cover the others too.
+        self.is_fetching = False
         #: The record for each set of hosts. A standing swarm has None, because its workers may be others in each run.
         self.audiences: Final[dict[object, Disclosures | None]] = {}
         self._messages: Final[set[str]] = set()
@@ -164,6 +166,8 @@ class Notices:
         if _is_in_environment(name):
             return "That path is in an environment, but belongs to none of its packages.\nUse one outside of it."
         remedy = remedy.format(path=shell.quote(choose_shared_path(name)))
+        if self.is_fetching:
+            remedy += "\nAdded hosts then get only the named paths, so name all that calls use."
         if _is_temporary(name):
             remedy += "\nIf they come from tempfile, set TMPDIR to a directory that you share."
         return remedy

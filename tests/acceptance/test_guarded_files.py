@@ -11,7 +11,7 @@ from harness.lab_hosts.caller import add_host, count_calls, create_caller
 pytestmark = [pytest.mark.slow, pytest.mark.superuser, pytest.mark.xdist_group("guarded_files")]
 
 IN_USE = "a process here has locked, or has open for writing"
-GUESSED = "by times that differ on workers"
+GUESSED = "by times or owners that differ on workers"
 #: The cause with which each call fails if it cannot move, and what the program then finds.
 FIXED = {
     "second_function": ("", []),
@@ -33,6 +33,7 @@ FIXED = {
     "index": ("", True),
     "remembered_directory": ("", ["a", "b", "c"]),
     "backup": ("", "copy/a copy/b in/b"),
+    "old_files": ("", "./new.tmp"),
     "equal_files": ("", "a c"),
     "unpacked_archive": ("", "data"),
     "archived_files": ("", "in/a"),
@@ -48,6 +49,8 @@ FIXED = {
     "newer_directory": (GUESSED, 5),
     "unknown_program": (GUESSED, 5),
     "recent_files": (GUESSED, 5),
+    "found_owner": (GUESSED, 2),
+    "compared_owner": (GUESSED, 2),
     "refused_link": ("it deletes out/refused_link/v1, although", "old"),
     "refused_input": ("it deletes out/refused_input/a, although", "a"),
     "unfinished_process": ("a process that was still writing", []),
@@ -102,7 +105,7 @@ def run_cases(caller, *arguments):
 
 @pytest.fixture(scope="module")
 def fixed(caller):
-    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED, *ARCHIVES)
+    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED, *ARCHIVES, "closed_directory")
     assert count_calls([notices])["box"] > len(FIXED), notices
     assert "ran here" not in notices
     return cases, notices
@@ -140,6 +143,10 @@ def test_an_archive_with_the_times_of_the_hosts_directories_is_named(fixed, case
 
 def test_tar_sees_no_directory_change_while_it_is_fetched(fixed):
     assert fixed[0]["archive"] == ["", "54"]
+
+
+def test_a_directory_that_a_call_has_closed_is_closed_here(fixed):
+    assert fixed[0]["closed_directory"] == ["", {"a": "700", "a/key": "664", "b": "750"}]
 
 
 def test_the_copy_of_a_private_directory_stays_private_with_named_paths(caller):

@@ -113,6 +113,16 @@ def test_one_command_corrects_the_named_paths(caller):
     assert run(caller, read_advice(first)).stdout.splitlines() == ["read line 1 helped", "write 3 helped"]
 
 
+def test_the_command_that_shares_a_hidden_setting_keeps_the_other_files(caller, tmp_path):
+    write_files(tmp_path, {".scalerc": "2"})
+    variables = {"HOME": str(tmp_path), "XDG_CACHE_HOME": str(locate_xdg_home("cache"))}
+
+    first = run(caller, "swarm python --on box paced.py setting", **variables)
+    assert first.stdout == "setting 2line 1 stayed\n"
+
+    assert run(caller, read_advice(first), **variables).stdout == "setting 2line 1 helped\n"
+
+
 def test_one_command_shares_a_listed_directory(caller):
     first = run(caller, "swarm python --on box --read data paced.py listing")
     assert first.stdout == "listing True stayed\n"

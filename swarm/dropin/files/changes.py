@@ -317,6 +317,8 @@ class Changes:
             if transaction.create_directory(path):
                 set_attributes(path, entry, original, is_added=self._is_added)
                 self._new_directories.append(entry)
+            elif entry.is_certain and self._is_added:  # before it gets files that were meant to be private
+                os.chmod(path, stat.S_IMODE(os.stat(path).st_mode) & (entry.mode | ~0o077))
 
     def _write_files(self, files: Sequence[_Staged], transaction: Transaction) -> None:
         replacements = []

@@ -102,7 +102,8 @@ class OwnHosts(OtherMachines):
         secrets = {value.hex(): origin for value, origin in list_secrets().items()}
         self._hub.offer_files(msgspec.structs.asdict(offer), secrets)
         paths = (*offer.paths, *offer.caches)
-        if not self._hub.check().are_all_added:
+        NOTICES.is_fetching = self._hub.check().are_all_added
+        if not NOTICES.is_fetching:
             paths = paths[:1]  # all hosts get the layout, and the others must not learn the command line
             if self.gaps is not None:
                 self.gaps.exclude_worker = self._exclude_others

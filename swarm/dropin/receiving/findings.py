@@ -26,7 +26,7 @@ from swarm.dropin.files.listing import WITHHELD_PATHS, is_shared
 from swarm.dropin.files.permissions import iter_private
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache
-from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
+from swarm.dropin.receiving.withheld import add_fetched_paths, describe_refused, describe_unshared
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.functions.identities import (
@@ -207,7 +207,8 @@ def _find_difference(kind: str, name: str, project: Project, *, is_in_place: boo
             return reasons.LISTED_DIRECTORY.about(escape_line(difference.name))
         # The variables of a dotenv file are sent or withheld one by one.
         if not (difference.kind is Kind.PATH and is_dotenv(Path(difference.name))):
-            return reasons.describe_difference(*difference, is_in_place=is_in_place)
+            gap = reasons.describe_difference(*difference, is_in_place=is_in_place)
+            return gap if project.layout is None else add_fetched_paths(gap, project.layout)
     return None
 
 

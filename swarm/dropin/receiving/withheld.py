@@ -16,6 +16,7 @@ from swarm.dropin import reasons
 from swarm.dropin.files.offer import build_offer
 from swarm.dropin.files.returned_paths import check_returned
 from swarm.dropin.files.rules import check_paths
+from swarm.dropin.notices import NOTICES
 from swarm.dropin.reasons import Obstacle
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
@@ -59,6 +60,17 @@ def describe_refused(path: Path, reason: str, layout: Layout | None) -> Obstacle
         return gap
     paths = dict.fromkeys(map(show_path, (*roots, str(path))))
     return _add_options(gap, [word for one in paths for word in ("--files", one)])
+
+
+def add_fetched_paths(gap: Obstacle, layout: Layout) -> Obstacle:
+    """Complete the options that share a path, because added hosts would no longer fetch the program's other files."""
+    if gap.options[:1] not in (("--read",), ("--files",)) or layout.shared or not NOTICES.is_fetching:
+        return gap
+    roots = build_offer(layout.directory).paths
+    if not all(map(_may_send_tree, roots)):
+        return gap._replace(options=(), needs_trust=False)
+    options = [word for root in roots for word in ("--files", show_path(root))]
+    return _add_options(gap, [*options, *gap.options])._replace(needs_trust=False)
 
 
 def _show(path: Path) -> str:

@@ -9,6 +9,7 @@ import os
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
 from typing import Final
 
 __all__: list[str] = []
@@ -20,6 +21,9 @@ _BASIC_FIELDS: Final = 0x7FF
 _STATUS_CALLS: Final = frozenset({"lstat", "newfstatat", "stat", "statx"})
 #: find gets whole statuses, so only its arguments say which times it uses.
 _FIND_OTHER_TIMES: Final = re.compile(r" -([aBc](min|newer|time)|newer[aBc]\w|used) |%[ABCac]")
+#: Owners differ too, so they count like those times.
+_FIND_OWNER: Final = re.compile(r" -([gu]id|group|user|nogroup|nouser)\b|%[GUgu]")
+_FIND_ALTERNATIVES: Final = frozenset({"!", ",", "-not", "-o", "-or"})
 _FIND_MODIFICATION_TIME: Final = re.compile(r" -(mmin|mtime|newer\w*) |%[Tt]")
 #: The same holds for these, which use no time unless a command or a script compares two.
 _SHELL_TOOLS: Final = frozenset({"[", "bash", "cp", "dash", "mv", "rm", "test"})
@@ -48,19 +52,24 @@ class Statuses:
     def __init__(self) -> None:
         self._uses = StatusUses()
         self._masks: Final[dict[int, int]] = {}
+        #: The names that each find selects. It examines other directories only in order to enter them.
+        self._patterns: Final[dict[int, str]] = {}
         self._has_comparison = False
         #: The first directory that a shell has examined in each parent.
         self._first: Final[dict[str, str]] = {}
 
     def note_start(self, pid: int, path: str, arguments: Sequence[str]) -> None:
         self._masks.pop(pid, None)
+        self._patterns.pop(pid, None)
         command = " ".join(arguments)
         self.note_script(command)
         if os.path.basename(path) != "find":
             return
-        self._masks[pid] = _OTHER_TIMES if _FIND_OTHER_TIMES.search(command) else 0
+        self._masks[pid] = _OTHER_TIMES if _FIND_OTHER_TIMES.search(command) or _FIND_OWNER.search(command) else 0
         if _FIND_MODIFICATION_TIME.search(command) and " -type f" not in command:
             self._masks[pid] |= _MODIFICATION_TIME
+        if "-name" in arguments[:-1] and _FIND_ALTERNATIVES.isdisjoint(arguments):
+            self._patterns[pid] = arguments[arguments.index("-name") + 1]
 
     def note_script(self, text: str) -> None:
         self._has_comparison |= bool(_COMPARISON.search(text))
@@ -93,13 +102,14 @@ class Statuses:
         uses = self._uses
         self._uses = StatusUses()
         self._masks.clear()
+        self._patterns.clear()
         self._first.clear()
         self._has_comparison = False
         return uses
 
     def _find_mask(self, pid: int, path: str) -> int:
         program = _read_program(pid)
-        if program in _BULK_TOOLS:
+        if program in _BULK_TOOLS or not fnmatchcase(os.path.basename(path), self._patterns.get(pid, "*")):
             return 0
         if program not in _SHELL_TOOLS:
             return self._masks.get(pid, _BASIC_FIELDS)

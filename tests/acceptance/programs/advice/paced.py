@@ -54,6 +54,12 @@ def hidden(gate, _):
     return Path(".scale").read_text() + Path("data/00.txt").read_text()
 
 
+def setting(gate, _):
+    is_on_host(gate)
+    path = Path("~/.scalerc").expanduser()
+    return (path.read_text() if path.exists() else "1") + Path("data/01.txt").read_text().strip()
+
+
 def variable(gate, _):
     """Let a library, and not the program's own code, look up a variable."""
     is_on_host(gate)

@@ -97,6 +97,32 @@ def case_recent_files(top):
     return prune_directories(top, "find -type f -cmin -5 -delete")
 
 
+def case_old_files(top):
+    shell(top, "mkdir deep; touch new.tmp; touch -d 2001-01-01 old.tmp deep/old.tmp")
+    return attempt(shell, top, "find . -name '*.tmp' -mtime +7 -delete"), shell(top, "find -type f")
+
+
+def case_found_owner(top):
+    shell(top, "echo data | tee a b; chown nobody a")
+    return attempt(shell, top, "find -type f -uid $(id -u) -delete"), len(os.listdir(top))
+
+
+def delete_own(top):
+    for path in sorted(top.iterdir()):
+        if path.stat().st_uid == os.getuid():
+            path.unlink()
+
+
+def case_compared_owner(top):
+    shell(top, "echo data | tee a b; chown nobody a")
+    return attempt(delete_own, top), len(os.listdir(top))
+
+
+def case_closed_directory(top):
+    shell(top, "mkdir a b")
+    return attempt(shell, top, "chmod 700 a; rmdir b; mkdir -m 750 b; touch a/key"), list_modes(top)
+
+
 OLDEST = "$(perl -e 'print((sort { -C $a <=> -C $b } @ARGV)[-1])' %s)"
 
 
