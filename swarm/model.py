@@ -254,6 +254,8 @@ class Reason(enum.StrEnum):
     CODE_DENIED = "code_denied"
 
 
+#: Failures that the worker's own network may have caused.
+NETWORK_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TIMEOUT})
 #: The uses of content that a site can opt out of, as Content Signals names them.
 PURPOSES: Final = ("search", "ai-input", "ai-train")
 #: The built-in task kinds whose spec may have a ``purpose``. For other kinds, that key is the plugin's own.
@@ -419,8 +421,8 @@ class RefusalCode(enum.StrEnum):
     SWARM_PACED = "swarm_paced"
     #: The swarm, host or job is paused. The message says by whom and why.
     PAUSED = "paused"
-    #: The worker is temporarily excluded from this host or from all hosts, because of repeated blocks, failed spot
-    #: checks or an operator's decision.
+    #: The worker is temporarily excluded from this host or from all hosts, because of repeated blocks or network
+    #: failures, failed spot checks or an operator's decision.
     QUARANTINED = "quarantined"
     #: The host recently blocked or rate-limited this worker, which must wait before its next request.
     COOLING_OFF = "cooling_off"

@@ -8,6 +8,7 @@ from typing import Final
 import attrs
 
 from harness.simulation.time import Timeline
+from swarm.web.transfer import CONNECT_TIMEOUT_S
 
 __all__ = ["Response", "SimulatedSite", "Sites"]
 
@@ -38,6 +39,8 @@ class SimulatedSite:
     slow_until: float = 0.0
     broken_until: float = 0.0
     bans_until: float = 0.0
+    #: The failure reason for each worker that cannot reach the site, by name.
+    unreachable_from: dict[str, str] = attrs.field(factory=dict)
     request_times: list[float] = attrs.field(factory=list)
 
 
@@ -49,9 +52,11 @@ class Sites:
         self._rng: Final = rng
         self.all: Final = {site.name: site for site in sites}
 
-    def request(self, host: str) -> Response:
+    def request(self, host: str, worker: str = "") -> Response:
         """Simulate one request."""
         site, rng, now = self.all[host], self._rng, self._timeline.now
+        if reason := site.unreachable_from.get(worker):
+            return Response(after_s=CONNECT_TIMEOUT_S if reason == "timeout" else 0.001, reason=reason)
         site.request_times.append(now)
         after_s = rng.expovariate(1 / site.latency_s) + 0.001
         if now < site.bans_until:

@@ -405,7 +405,7 @@ class Worker:
         if POISON_PATH in urls[index]:
             self._later(CRASH_AFTER_S, self._crash)
             return
-        response = self.sites.request(urls[index].split("/")[2])
+        response = self.sites.request(urls[index].split("/")[2], self.name)
         if self.lies and self.rng.random() < 0.7:
             self._later(
                 response.after_s, lambda: self._finish(grant, "blocked", MAX_RETRY_AFTER_S if self.eternal else None)

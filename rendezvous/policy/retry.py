@@ -36,6 +36,8 @@ COOL_OFF_S: Final = 60.0
 UNREACHABLE_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT})
 #: Other workers are preferred for up to this long after a worker loses a task.
 PASSED_OVER_S: Final = 600.0
+#: Keeps a URL that every worker refuses from being passed around a large fleet.
+MAX_HANDOVERS: Final = 16
 #: This many worker restarts are not blamed on a task, because machines also reboot for unrelated reasons.
 FORGIVEN_RESTARTS: Final = 1
 #: Suspects run one at a time, which is too slow for the hundreds of tasks that a killed worker may hold. If a restart

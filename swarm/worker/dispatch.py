@@ -16,7 +16,7 @@ import structlog
 import trio
 
 from swarm.errors import StoreFull, SwarmError
-from swarm.model import RefusalCode, Status, TaskId
+from swarm.model import NETWORK_REASONS, RefusalCode, Status, TaskId
 from swarm.net.backoff import backoff
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.wire.workers import DISK_FULL, Stall, to_line
@@ -28,7 +28,7 @@ from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads
 from swarm.worker.payments.earnings import Earnings
 from swarm.worker.results import Deferred, Executed, Failure
-from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS, SelfCheck
+from swarm.worker.selfcheck import REACHED_REASONS, SelfCheck
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()

@@ -11,15 +11,13 @@ import functools
 import ipaddress
 from typing import Final
 
-from swarm.model import Reason
+from swarm.model import NETWORK_REASONS, Reason
 from swarm.net.backoff import backoff
 
 UNRELATED_HOSTS: Final = 3
 FIRST_WAIT_S: Final = 30.0
 MAX_WAIT_S: Final = 600.0
 
-#: Failures that a local network outage can cause.
-NETWORK_REASONS: Final = frozenset({Reason.DNS, Reason.CONNECT, Reason.TIMEOUT})
 #: Failures that prove the site was reached.
 REACHED_REASONS: Final = frozenset(
     {

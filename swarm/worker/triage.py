@@ -8,12 +8,12 @@ import attrs
 import trio
 
 from swarm.content.calls import is_call
-from swarm.model import Reason
+from swarm.model import NETWORK_REASONS, Reason
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.network_check import NetworkCheck
 from swarm.worker.results import Deferred, Executed, Failure, Result
-from swarm.worker.selfcheck import NETWORK_REASONS, REACHED_REASONS
+from swarm.worker.selfcheck import REACHED_REASONS
 from swarm.worker.site_check import SiteCheck
 
 

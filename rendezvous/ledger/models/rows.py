@@ -21,7 +21,7 @@ __all__ = ["Loss", "TaskRow", "WorkerRow", "decode_requirements", "encode_body",
 
 @attrs.frozen
 class Loss:
-    """A lease that was lost because its worker disappeared, or a call that its worker failed.
+    """A lease that was lost because its worker disappeared, or a task that its worker failed.
 
     Args:
         worker: the worker's number.
@@ -118,7 +118,7 @@ class TaskRow(msgspec.Struct, gc=False):
         return [loss for loss in decode_losses(self.lost) if not loss.is_failure]
 
     def failures(self) -> list[Loss]:
-        """Return the latest failure of each worker that has failed this call."""
+        """Return the latest failure of each worker that has failed this call, or could not reach this page."""
         return [loss for loss in decode_losses(self.lost) if loss.is_failure]
 
     def add_loss(self, loss: Loss) -> None:

@@ -15,6 +15,7 @@ from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.policy.eligibility import Requirements, check_requirements
 from rendezvous.policy.order import Shares
 from rendezvous.policy.programs import LocalPrograms
+from rendezvous.policy.reachability import SiteReach
 from rendezvous.policy.resources import RoomKeepers
 from rendezvous.policy.versions import WORKER
 
@@ -26,9 +27,11 @@ LIVE_S: Final = 30.0
 MAX_TALLIES: Final = 1_000
 #: Forgetting a proven worker costs only the confirmation of an exception.
 _MAX_PROVEN: Final = 50_000
+#: The evidence about a site matters only while its pages are being fetched.
+_MAX_SITES: Final = 10_000
 
 
-def _declines(facts: WorkerFacts, host: str | None) -> bool:
+def declines(facts: WorkerFacts, host: str | None) -> bool:
     """Return whether a worker declines a host, or any host if none is given."""
     if facts.filter is None or not host:
         return facts.has_host_rules
@@ -46,6 +49,8 @@ class LiveWorkers:
         self.accepted: Final[dict[int, int]] = {}
         #: The (job, fault scope, worker) of recent results. Each is also stored with None, which means any job.
         self.proven: Final[LRUCache[tuple[int | None, str | None, WorkerRef], bool]] = LRUCache(_MAX_PROVEN)
+        #: The workers that do and do not reach each recent host, by its number.
+        self.reach: Final[LRUCache[int, SiteReach]] = LRUCache(_MAX_SITES)
         #: The time by which workers should have reconnected after this root's start or last stall.
         self.reconnect_by: float | None = None
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
@@ -83,6 +88,7 @@ class LiveWorkers:
         if self.reconnect_by is not None:
             self.reconnect_by += by_s
         self.leases_s.clear()
+        self.reach.clear()
         self.other_work = None
 
     def remove(self, worker: WorkerRef) -> None:
@@ -133,7 +139,7 @@ class LiveWorkers:
             and now - at <= LIVE_S
             and not facts.is_off_duty
             and check_requirements(requirements, facts) is None
-            and not (requirements.has_urls and _declines(facts, host))
+            and not (requirements.has_urls and declines(facts, host))
             for ref, (facts, at) in self._list_interchangeable()
         )
 

@@ -150,7 +150,7 @@ class RuleCache:
     def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
         self._records: Final[dict[int, dict[int, HostRecord]]] = {}
-        self._quarantined_by_kind: Final[dict[str, set[WorkerRef]]] = {}
+        self._quarantined_by_host: Final[dict[str, set[WorkerRef]]] = {}
         #: The host number of each scope in those records, and all workers' records by scope (``policy.faults``).
         self._scopes: Final[dict[str, int]] = {}
         self._faults: Final[dict[str, dict[int, tuple[WorkerRef, HostRecord]]]] = {}
@@ -273,13 +273,16 @@ class RuleCache:
 
     def list_quarantined_from_function(self, requirements: Requirements) -> set[WorkerRef]:
         """Return the workers that may not run a function. The record of such a quarantine has its kind as the host."""
-        kind = requirements.kind
-        if not requirements.rules.returns_value or not self._tx.counter(RECORD):
+        return self.list_quarantined_on(requirements.kind) if requirements.rules.returns_value else set()
+
+    def list_quarantined_on(self, host: str) -> set[WorkerRef]:
+        """Return the workers that have a quarantine for this particular host."""
+        if not self._tx.counter(RECORD):
             return set()
-        if kind not in self._quarantined_by_kind:
-            rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=kind, now=self._tx.now)
-            self._quarantined_by_kind[kind] = {WorkerRef(address, instance) for address, instance in rows}
-        return self._quarantined_by_kind[kind]
+        if host not in self._quarantined_by_host:
+            rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=host, now=self._tx.now)
+            self._quarantined_by_host[host] = {WorkerRef(address, instance) for address, instance in rows}
+        return self._quarantined_by_host[host]
 
     @cached_property
     def _wildcard_host(self) -> int | None:
@@ -291,7 +294,7 @@ class RuleCache:
         if host not in current:
             tx.next(RECORD)
         self._records[worker] = current | {host: record}
-        self._quarantined_by_kind.clear()
+        self._quarantined_by_host.clear()
         self._faults.clear()
         values = attrs.asdict(record) | {
             "worker": worker,

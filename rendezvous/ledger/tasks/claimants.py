@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import decode_requirements, encode_requirements
 from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.rules import budget_of
+from rendezvous.ledger.state.rules import RECORD, budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.faults import check_faults, has_better_worker, is_suspected
@@ -291,6 +291,10 @@ class Claimants:
             return has_better_worker(tx, poll.worker.n, requirements)
         tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
         excluded = tried | tx.rule_cache.list_excluded(requirements)
+        if host is not None:
+            excluded |= tx.rule_cache.list_quarantined_on(host.host)
+        elif requirements.has_urls and tx.counter(RECORD):
+            return False  # the others may be quarantined on some hosts, so each host is checked separately
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: int) -> bool:

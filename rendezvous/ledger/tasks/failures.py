@@ -14,7 +14,14 @@ from rendezvous.ledger.models.rows import Loss, TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from rendezvous.policy.order import rank
-from rendezvous.policy.retry import MAX_NEW_SUSPECTS, PASSED_OVER_S, UNREACHABLE_REASONS, counts_restart, is_suspect
+from rendezvous.policy.retry import (
+    MAX_HANDOVERS,
+    MAX_NEW_SUSPECTS,
+    PASSED_OVER_S,
+    UNREACHABLE_REASONS,
+    counts_restart,
+    is_suspect,
+)
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
 __all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
@@ -27,8 +34,6 @@ HAS_NO_PAGE: Final = Sql("""
 #: ones.
 _MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
 _SET_REPORT: Final = Sql("UPDATE task_bodies SET report = :report WHERE seq = :seq")
-#: Keeps a URL that every worker refuses from being passed around a large fleet.
-_MAX_HANDOVERS: Final = 16
 _RESTARTED: Final = "the worker restarted"
 
 
@@ -111,7 +116,7 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_dec
     """
     requirements = row.requirements
     tried = requirements.passed_over | requirements.declined_by | {worker}
-    if requirements.has_context or len(tried) > _MAX_HANDOVERS:  # a profile or session is bound to its worker
+    if requirements.has_context or len(tried) > MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
     excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.list_excluded(requirements)
     if is_declined:

@@ -54,6 +54,7 @@ from rendezvous.ledger.tasks.spot_checks import (
     reject_result,
     reset_streaks,
 )
+from rendezvous.ledger.tasks.unreachable import record_completed_page, requeue_failed_page
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from rendezvous.policy.slow_hosts import SLOW_S
 from swarm._compat.stored_text import MOVED_DETAIL
@@ -134,6 +135,10 @@ class PollState(msgspec.Struct, eq=False):
     retry_after_s: float | None = None
     at_limit: bool = False
     rewarded: list[tuple[TaskRow, str]] = []
+
+    @property
+    def worker_name(self) -> str:
+        return self.op.facts.name or self.worker.ref.address
 
 
 def process_reports(tx: Transaction, ops: Sequence[ProcessPoll]) -> list[PollState]:
@@ -298,6 +303,8 @@ def _handle_call_result(tx: Transaction, poll: PollState, row: TaskRow, item: Do
 
 def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
     worker = poll.worker
+    if row.requirements.rules.depends_on_site and item.refuted is None:
+        record_completed_page(tx, worker, row)
     is_held = item.waits is not None and row.status is Status.ACTIVE and not row.requirements.prepaid
     poll.earned = poll.earned or (is_held and row.on_channels)  # the voucher follows in a later poll
     if item.refuted is not None:
@@ -406,10 +413,10 @@ def _handle_failure(
     use_reservation(tx, row)
     detail = item.detail
     if item.reason in (Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED, NO_ROUTE):
-        detail = f"{detail} (worker {poll.op.facts.name or worker.ref.address})"
+        detail = f"{detail} (worker {poll.worker_name})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
-    if row.requirements.rules.returns_value and _requeue_failed_call(tx, worker, row, item):
+    if _requeue_elsewhere(tx, poll, row, item):
         return row.status, False
     _record_statistics(tx, row, poll, done=False)
     row.ran_s = item.ran_s or None
@@ -430,9 +437,12 @@ def _handle_failure(
     return row.status, True
 
 
-def _requeue_failed_call(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem) -> bool:
-    """Record a call's failure. Return True if it was requeued, because its worker is suspected or is being checked."""
-    return record_failure(tx, worker, row, item) or check_failure(tx, worker, row, item)
+def _requeue_elsewhere(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
+    """Record a failure. Return True if the task was requeued, because its worker is suspected or is being checked."""
+    worker, rules = poll.worker, row.requirements.rules
+    if rules.depends_on_site:
+        return requeue_failed_page(tx, worker, row, item, name=poll.worker_name)
+    return rules.returns_value and (record_failure(tx, worker, row, item) or check_failure(tx, worker, row, item))
 
 
 def _handle_release(
