@@ -21,6 +21,11 @@ __all__: list[str] = []
 RETRY_AFTER_OUTAGE_S: Final = 2.0
 #: Longer, because a full store needs an operator or the next garbage collection.
 RETRY_WHEN_FULL_S: Final = 30.0
+STORE_UNAVAILABLE: Final = Refusal(
+    RefusalCode.IPFS_UNAVAILABLE,
+    "the root's IPFS node or bucket is not responding; keep the result and retry",
+    RETRY_AFTER_OUTAGE_S,
+)
 
 
 def refusal_of(exc: SwarmError) -> Refusal | None:
@@ -32,11 +37,7 @@ def refusal_of(exc: SwarmError) -> Refusal | None:
             RETRY_AFTER_OUTAGE_S,
         )
     if isinstance(exc, IpfsUnreachable):
-        return Refusal(
-            RefusalCode.IPFS_UNAVAILABLE,
-            "the root's IPFS node or bucket is not responding; keep the result and retry",
-            RETRY_AFTER_OUTAGE_S,
-        )
+        return STORE_UNAVAILABLE
     if isinstance(exc, (MalformedInput, ContentMismatch)):
         return Refusal(RefusalCode.BAD_REQUEST, str(exc))
     if isinstance(exc, StoreFull):

@@ -74,6 +74,8 @@ class _PendingOperation:
 class _Store:
     """The store. Manifests are inline, and every call returns the same value, so it has only that record."""
 
+    is_local = True
+
     async def list_unstored(self, contents: object) -> tuple[()]:
         return ()
 

@@ -24,6 +24,7 @@ from rendezvous.api.metrics import METRICS, Metric, Metrics, Values, known_reaso
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.histogram import Histogram
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.store.waits import read_capacity
 from swarm import __version__
 from swarm.errors import SwarmError
 
@@ -63,7 +64,7 @@ async def _read_gauges(server: ApiServer) -> Values:
             gauges["swarm_free_slots"] = {(): float(slots.free)}
     except (SwarmError, TimeoutError):
         gauges["swarm_ledger_up"] = {(): 0.0}
-    if (capacity := await server.store.capacity()) is not None:
+    if (capacity := await read_capacity(server.store)) is not None:
         gauges["swarm_store_size_bytes"] = {(): float(capacity.size_bytes)}
         gauges["swarm_store_free_bytes"] = {(): float(capacity.free_bytes)}
     return gauges

@@ -27,6 +27,7 @@ from rendezvous.dashboard.topology import (
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.s3 import S3Store
+from rendezvous.store.waits import read_capacity
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.sizes import format_bytes
 
@@ -206,7 +207,7 @@ def _describe_gossip(server: ApiServer, online: Sequence[Worker]) -> dict[str, A
 
 async def _describe_store(server: ApiServer) -> dict[str, Any]:
     is_down = server.alerts.is_active(STORE_UNAVAILABLE)
-    capacity = None if is_down else await server.store.capacity()
+    capacity = None if is_down else await read_capacity(server.store)
     kinds: dict[type, str] = {DirectoryStore: "Built-in block store", S3Store: "S3 bucket"}
     return {
         "kind": kinds.get(type(server.store), "Kubo"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
@@ -10,6 +11,7 @@ import attrs
 import structlog
 
 from rendezvous.store import RootStore
+from rendezvous.store.waits import limit_wait, start_in_background
 from swarm.content.frames import CompressedBlock, declared_size, decompress
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
@@ -39,6 +41,7 @@ class Received:
     frames: Mapping[Cid, bytes]
     sizes: Mapping[Cid, int]
     is_deferred: bool = False
+    _writing: asyncio.Task[None] | None = attrs.field(default=None, init=False)
 
     @property
     def has_failed(self) -> bool:
@@ -49,11 +52,29 @@ class Received:
         """Return the referenced blocks that were verified and have the declared size."""
         return {ref.cid: decompress(self.frames[ref.cid]) for ref in refs if self.sizes.get(ref.cid) == ref.size_bytes}
 
+    def start_saving(self, store: RootStore) -> None:
+        """Begin to write deferred blocks to the store."""
+        if self.is_deferred:
+            self.is_deferred = False
+            self._writing = start_in_background(self._write(store))
+
+    async def wait_until_saved(self) -> None:
+        """Wait for a write that has begun. Until then, ``sizes`` is not final."""
+        if self._writing is not None:
+            await asyncio.shield(self._writing)
+
     async def save(self, store: RootStore) -> None:
         """Write deferred blocks to the store."""
-        if not self.is_deferred:
-            return
-        self.is_deferred = False
+        self.start_saving(store)
+        await self.wait_until_saved()
+
+    async def save_briefly(self, store: RootStore) -> None:
+        """Write deferred blocks, but leave the write to the background if a remote store is slow."""
+        with contextlib.suppress(TimeoutError):
+            async with limit_wait(store):
+                await self.save(store)
+
+    async def _write(self, store: RootStore) -> None:
         try:
             self.sizes = await store.put_frames(self.frames.items())
         except SwarmError as exc:
@@ -64,12 +85,12 @@ class Received:
 NOTHING_RECEIVED: Final = Received({}, {})
 
 
-async def receive_bundle(frames: Sequence[tuple[Cid, bytes]], store: RootStore) -> Received:
-    """Verify a bundle, and store it unless all of its blocks are small enough for the ledger."""
+def receive_bundle(frames: Sequence[tuple[Cid, bytes]], store: RootStore) -> Received:
+    """Verify a bundle, and begin to store it unless all of its blocks are small enough for the ledger."""
     received = Received(dict(frames), {}, is_deferred=True)
     if len(frames) <= MAX_DEFERRED_BLOCKS and all(declared_size(one) <= MAX_INLINE_RECORD_BYTES for _, one in frames):
         with contextlib.suppress(SwarmError):  # the store finds the same error, and it is logged there
             received.sizes = {cid: CompressedBlock.from_frame(cid, frame).size_bytes for cid, frame in frames}
             return received
-    await received.save(store)
+    received.start_saving(store)
     return received

@@ -110,6 +110,7 @@ async def _read_inline(
 ) -> list[_ParsedManifest | Refusal | None]:
     """Parse the manifests that came with a poll, and store the blocks that the ledger cannot commit with them."""
     inline = [None if done.manifest is None else _parse_inline(done.cid, done.manifest) for done in reported]
+    await received.wait_until_saved()
     if received.is_deferred and not _has_only_records(received, inline):
         await received.save(store)
     if received.has_failed:  # the worker retries over HTTP, where it sees the error and stops claiming tasks

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -148,6 +149,32 @@ def test_no_result_is_lost_during_kubo_outage(scene: Scene) -> None:
         for task in api.tasks_of(job):
             assert_finished_once(api.history(task["id"]))
             assert_result_stored(api, task)
+
+
+@pytest.mark.parametrize("hang_s", [20.0, pytest.param(70.0, marks=pytest.mark.exhaustive)])
+def test_hung_kubo_costs_no_attempt_and_is_named_in_the_status(scene: Scene, hang_s: float) -> None:
+    kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
+    root = scene.root("--host-rate", "0", "--first-lease", "15", "--ipfs", kubo.multiaddr)
+    scene.workers(root, "--p2p", "off", names=("alice", "bob"))
+    api = root.api
+
+    def submit(count: int) -> str:
+        return str(api.submit([noop(size=2_000, sleep_s=0.2, more={"max_attempts": 1}) for _ in range(count)])["job"])
+
+    before = submit(100)
+    until(lambda: api.job(before)["counts"].get("completed", 0) >= 30, "a backlog, whose results use the sessions")
+    with kubo.frozen():
+        during = submit(10)
+        frozen_until = time.monotonic() + hang_s
+        while time.monotonic() < frozen_until:  # longer than a lease
+            api.call("GET", "/v1/status").ok()
+        assert f"cannot store results: {kubo.multiaddr}" in " ".join(scene.swarm("status").split())
+
+    assert api.wait_done(before)["counts"] == {"completed": 100}
+    assert api.wait_done(during)["counts"] == {"completed": 10}
+    for task in api.tasks_of(during):
+        assert_finished_once(api.history(task["id"]))
+        assert_result_stored(api, task)
 
 
 def test_inline_manifests_are_copied_to_kubo_despite_outage_and_restart(scene: Scene) -> None:

@@ -2,7 +2,8 @@
 
 Polls from the same worker are handled one at a time. A repeated ``(boot, n)`` gets the cached response, so a worker can
 safely retry after losing one. Results are verified before they reach the ledger; if one cannot be verified yet, its
-lease counts as still held. The ledger grants nothing to a late poll from a previous boot.
+lease counts as still held. A slow store delays only the results and grants that need it. The ledger grants
+nothing to a late poll from a previous boot.
 
 A loaded root asks for larger polls, and an overloaded one postpones claims (see ``rendezvous.policy.load``).
 """
@@ -15,6 +16,7 @@ import random
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
@@ -28,6 +30,7 @@ from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
+from rendezvous.errors import RETRY_AFTER_OUTAGE_S, STORE_UNAVAILABLE
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
@@ -47,10 +50,11 @@ from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
+from rendezvous.store.waits import StoreWork
 from swarm.content.calls import CODE_KIND
 from swarm.errors import LedgerUnavailable
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
-from swarm.protocol.poll import Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
+from swarm.protocol.poll import Done, Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
 from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.wire.preparations import INSTALLING
 
@@ -104,6 +108,10 @@ class PollHandler:
     _marks: Marks | None = None
     _inputs: InputStore | None = None
     _states: dict[WorkerRef, _PollState] = attrs.field(factory=dict, init=False)
+    _verifications: StoreWork[tuple[WorkerRef, Done], Done, DoneItem | Refusal] = attrs.field(
+        factory=StoreWork, init=False
+    )
+    _preparations: StoreWork[LeaseRef, Granted, Granted] = attrs.field(factory=StoreWork, init=False)
 
     async def handle(
         self,
@@ -246,9 +254,7 @@ class PollHandler:
             return await self._apply(worker, poll, received)
 
     async def _apply(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
-        services = Services(self._ledger, self._store, self._baselines, self._inputs)
         checked = await self._check_results(worker, poll, received)
-        checked = await add_follow_ups(checked, worker.ref, services, received)
         verified = tuple(item for item in checked if isinstance(item, DoneItem))
         rejected = [
             TaskOutcome(task=done.task, fence=done.fence, outcome=item)
@@ -275,7 +281,7 @@ class PollHandler:
                     *(LeaseRef(entry.task, entry.fence) for entry in poll.held),
                     *(LeaseRef(entry.task, entry.fence) for entry in rejected),
                 ),
-                renew=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
+                renew=_list_renewals(poll, rejected),
                 charges=tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in poll.charges),
                 # An earlier offer to everyone may since have been replaced by one to another worker.
                 offers=tuple(filterfalse(withheld.__contains__, poll.offers))[: poll.free],
@@ -285,11 +291,11 @@ class PollHandler:
                 withheld=tuple(withheld),
             )
         )
-        if _are_all_completed([*rejected, *result.ended]):
+        if _are_all_completed([*rejected, *result.ended]) and _includes_all(verified, received):
             received.is_deferred = False  # the ledger has committed the blocks
         if not result.outdated:  # the ledger does not tell a previous boot about pauses
             self._fleet.paused = result.paused
-        result = msgspec.structs.replace(result, granted=await prepare_grants(result.granted, worker.facts, services))
+        result = await self._prepare_grants(worker, result)
         self._update_worker(worker, poll, result)
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
@@ -302,18 +308,44 @@ class PollHandler:
             return msgspec.structs.replace(response, report_after_s=report_after_s, at_limit=result.at_limit)
         return response
 
+    @property
+    def _services(self) -> Services:
+        return Services(self._ledger, self._store, self._baselines, self._inputs)
+
     async def _check_results(self, worker: Worker, poll: PollRequest, received: Received) -> list[DoneItem | Refusal]:
-        checked = await verify_all(
-            poll.done,
-            worker=worker.ref,
-            payout=worker.payout,
-            network_id=self._network_id,
-            store=self._store,
-            ledger=self._ledger,
-            received=received,
+        async def check(reported: Sequence[Done]) -> list[DoneItem | Refusal]:
+            checked = await verify_all(
+                reported,
+                worker=worker.ref,
+                payout=worker.payout,
+                network_id=self._network_id,
+                store=self._store,
+                ledger=self._ledger,
+                received=received,
+            )
+            with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
+                checked = await self._checks.check(checked, worker=worker.ref)
+            return await add_follow_ups(checked, worker.ref, self._services, received)
+
+        if self._store.is_local:
+            return await check(poll.done)
+        outcomes = await self._verifications.collect({(worker.ref, done): done for done in poll.done}, check)
+        return [outcomes.get((worker.ref, done), STORE_UNAVAILABLE) for done in poll.done]
+
+    async def _prepare_grants(self, worker: Worker, result: PollResult) -> PollResult:
+        """Add what the store has for the grants. The ledger resends those that are not ready with the next poll."""
+        prepare = partial(prepare_grants, facts=worker.facts, services=self._services)
+        if self._store.is_local:
+            return msgspec.structs.replace(result, granted=await prepare(result.granted))
+        grants = {LeaseRef(grant.task.id, grant.fence): grant for grant in result.granted}
+        prepared = await self._preparations.collect(grants, prepare)
+        ready = tuple(
+            msgspec.structs.replace(grant, task=prepared[lease].task)
+            for lease, grant in grants.items()
+            if lease in prepared
         )
-        with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
-            return await self._checks.check(checked, worker=worker.ref)
+        retry_after_s = result.retry_after_s if len(ready) == len(grants) else RETRY_AFTER_OUTAGE_S
+        return msgspec.structs.replace(result, granted=ready, retry_after_s=retry_after_s)
 
     def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
         """Record whether a worker has free slots after its poll, and whether it is waiting for tasks."""
@@ -400,6 +432,19 @@ def _remove_arguments(response: PollResponse) -> PollResponse:
 
 def _are_all_completed(outcomes: Sequence[TaskOutcome]) -> bool:
     return all(ended.outcome is Status.COMPLETED for ended in outcomes)
+
+
+def _includes_all(results: Sequence[DoneItem], received: Received) -> bool:
+    """Return whether a bundle has only these results' records. Some results may have come with an earlier poll."""
+    return received.frames.keys() <= {item.call_record.cid for item in results if item.call_record is not None}
+
+
+def _list_renewals(poll: PollRequest, rejected: Sequence[TaskOutcome]) -> tuple[LeaseRef, ...]:
+    """Return the leases that the worker asks to renew, and those whose results are waiting for the store."""
+    return (
+        *(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
+        *(LeaseRef(entry.task, entry.fence) for entry in rejected if entry.outcome is STORE_UNAVAILABLE),
+    )
 
 
 def _list_unstarted(poll: PollRequest) -> tuple[TaskId, ...]:

@@ -22,6 +22,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.cores import Cores
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.store.waits import read_capacity
 from swarm import __version__
 from swarm.content.calls import CODE_KIND, list_functions, list_senders
 from swarm.model import Refusal, RefusalCode, Status
@@ -118,7 +119,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
     operator_state = await server.ledger.read(partial(_read_operator_state, now=server.wall()))
     uncovered = await server.ledger.read(lambda reader: uncovered_tasks(reader, server.publisher.payer))
     slots = server.fleet.count_slots(await server.ledger.read(lambda reader: reader.active_by_worker()))
-    peer, capacity = server.publisher.peer(), await server.store.capacity()
+    peer, capacity = server.publisher.peer(), await read_capacity(server.store)
     cores = await read_cores(server)
     total_cores = sum_cores(server, cores)
     senders = _list_accepted_senders(server)

@@ -172,9 +172,12 @@ async def _store_blocks(server: ApiServer, session: Session, message: bytes) -> 
     if server.limiter.charge_key(session.caller.digest) is not None:
         return
     server.metrics.count("swarm_uploaded_blocks_total", len(blocks), via="bundle")
-    await session.take_received().save(server.store)
+    await session.take_received().save_briefly(server.store)
     if is_bundle:
-        session.set_received(await receive_bundle(blocks, server.store))
+        received = receive_bundle(blocks, server.store)
+        session.set_received(received)
+        if server.store.is_local:  # a remote store must not hold up the session's polls
+            await received.wait_until_saved()
         return
     try:
         await server.store.put_many(blocks)
@@ -217,7 +220,8 @@ async def _handle_poll(
         log.exception("turn_failed", n=poll.n)
         return Refusal(RefusalCode.INTERNAL, "internal server error (see the root's log); retry the poll", 1.0)
     finally:
-        await received.save(server.store)
+        if received.is_deferred:
+            await received.save_briefly(server.store)
 
 
 async def turns(server: ApiServer, call: Posted[PollRequest]) -> PollResponse | Refusal:
