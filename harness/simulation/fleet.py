@@ -106,6 +106,8 @@ class Fleet:
             gossip=self._gossip,
             session=lambda _root, ref: self.workers[ref].session,
         )
+        #: The number of messages that have offered each task.
+        self.announced: Final[Counter[TaskId]] = Counter()
         self._jobs = 0
         for number in range(workers + liars):
             worker = self._new_worker(number, slots, lies=number >= workers, eternal=eternal)
@@ -131,6 +133,7 @@ class Fleet:
         )
 
     def _gossip(self, announcement: Announcement) -> None:
+        self.announced.update(offer.id for offer in announcement.offers)
         for worker in self.workers.values():
             if worker.is_up and worker.receives_gossip:
                 self._network.send(worker.name, lambda worker=worker: worker.on_announcement(announcement))

@@ -29,6 +29,8 @@ class NetworkConditions:
 
 
 RELIABLE: Final = NetworkConditions()
+#: The fraction by which a message can take longer than half of its worker's round trip.
+JITTER: Final = 0.2
 
 
 class Network:
@@ -40,6 +42,8 @@ class Network:
         self.conditions = conditions
         #: The workers that are currently partitioned from the network.
         self.partitioned: Final[set[str]] = set()
+        #: The workers whose round trips replace the delay of the conditions.
+        self.round_trips_s: Final[dict[str, float]] = {}
 
     def heal(self) -> None:
         """Deliver all messages from now on."""
@@ -52,4 +56,7 @@ class Network:
         if worker in self.partitioned or rng.random() < conditions.loss:
             return
         for _ in range(2 if rng.random() < conditions.repeat else 1):
-            self._timeline.after(rng.expovariate(1 / conditions.delay_s), deliver)
+            delay_s = rng.expovariate(1 / conditions.delay_s)
+            if (round_trip_s := self.round_trips_s.get(worker)) is not None:
+                delay_s = round_trip_s / 2 * rng.uniform(1.0, 1.0 + JITTER)
+            self._timeline.after(delay_s, deliver)

@@ -491,6 +491,7 @@ class Root:
             return
         if isinstance(response, PollResponse):
             self._checker.check_outcomes(incoming.worker, incoming.poll, response)
+            self.counts["claims granted"] += sum(grant.task.id in incoming.poll.offers for grant in response.grants)
         if isinstance(response, Refusal):
             response = PollRejected(n=incoming.poll.n, error=error_body(response))
         incoming.respond(response)

@@ -134,6 +134,8 @@ class Worker:
     takes_only_offers: bool = True
     #: A count of its pages. Among idle workers, the one with the lowest count gets the next offer.
     turn: int = 0
+    #: The time that its recent polls took, or 0 if that is negligible or it is too old to say.
+    round_trip_s: float = 0.0
 
     @property
     def free_slots(self) -> int:
@@ -152,6 +154,7 @@ class Worker:
 
     def record_network(self, poll: PollRequest) -> None:
         """Apply the changes that a poll reports. Call this before updating ``boot``."""
+        self.round_trip_s = poll.round_trip_s or 0.0
         previous = self.network if poll.boot == self.boot else NetworkStatus()
         self.network = NetworkStatus(
             peers=previous.peers if poll.peers is None else poll.peers,

@@ -6,7 +6,8 @@ in the ``readers`` package; those here concern ready tasks and who may get them.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import math
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from rendezvous.ledger.db.counters import TERM
@@ -25,11 +26,12 @@ from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
 from rendezvous.ledger.robots import RobotsReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.space import SpaceReader
+from rendezvous.ledger.state.hosts import bucket_of
 from rendezvous.ledger.state.storage_limits import StorageReader
 from rendezvous.ledger.state.transaction import load_money
 from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
 from rendezvous.policy.pauses import Pause
-from rendezvous.policy.rate_limit import FOREVER
+from rendezvous.policy.rate_limit import FOREVER, compute_wait_s
 from swarm.model import Refusal, TaskId
 
 if TYPE_CHECKING:
@@ -146,6 +148,17 @@ class LedgerReader(
             WHERE opens_at <= :now AND head_seq IS NOT NULL AND rate_per_s > 0
         """
         return float(self._database.row(sql, now=now).seconds or 0.0)
+
+    def find_spare_token_s(self, withheld: Mapping[str, int], now: float) -> float:
+        """Return the time until one of these hosts gains a token beyond the given number, or infinity."""
+        sql = """
+            SELECT host, tokens, refilled_at, rate_per_s, burst, held_until, held_why, paused, unfinished, share,
+                share_until
+            FROM hosts WHERE host IN (SELECT value FROM json_each(:hosts))
+        """
+        rows = self._database.rows(sql, hosts=list(withheld))
+        waits_s = (compute_wait_s(bucket_of(columns), withheld[host] + 1, now=now) for host, *columns in rows)
+        return min((wait_s for wait_s in waits_s if wait_s > 0), default=math.inf)
 
     def oldest_ready_since(self) -> float | None:
         """Return the time at which the oldest task at the head of a queue became ready, or None if none is ready."""

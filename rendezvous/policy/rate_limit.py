@@ -90,6 +90,14 @@ def tokens_now(bucket: Bucket, *, now: float) -> float:
     )
 
 
+def compute_wait_s(bucket: Bucket, tokens: int, *, now: float) -> float:
+    """Return the time until the bucket holds this many tokens, which is infinite if they exceed its burst."""
+    missing = tokens - tokens_now(bucket, now=now)
+    if missing <= 0:
+        return 0.0
+    return math.inf if tokens > bucket.burst else missing / effective_rate(bucket, now=now)
+
+
 def take_tokens(bucket: Bucket, *, taken: int, now: float) -> Bucket:
     """Return the bucket refilled up to ``now``, less ``taken`` tokens. A negative ``taken`` returns tokens."""
     if bucket.unlimited:

@@ -216,6 +216,8 @@ class PollRequest(Request, frozen=True):
     idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
     #: All current installations and downloads. Sent only after a response with ``accepts_preparations``.
     preparations: Annotated[tuple[Preparation, ...], Meta(max_length=MAX_PREPARATIONS)] = ()
+    #: The time that its recent polls took. Sent only after a response with ``accepts_round_trip``.
+    round_trip_s: Seconds | None = None
 
 
 class Outcome(Response, frozen=True):
@@ -316,6 +318,8 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     ended_jobs: tuple[str, ...] = ()
     #: True if polls may include ``preparations``, and the entries of ``released`` may include ``is_unstarted``.
     accepts_preparations: bool = False
+    #: True if polls may include ``round_trip_s``.
+    accepts_round_trip: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

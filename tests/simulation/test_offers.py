@@ -111,6 +111,21 @@ def test_offer_to_a_vanished_worker_goes_to_the_others(fleet):
     assert count_shares(fleet, tasks)[0] == 0
 
 
+@pytest.mark.slow
+def test_distant_worker_gets_its_share_by_gossip_without_refused_claims(fleet):
+    alice, *_ = fleet.workers.values()
+    alice.network.round_trips_s[alice.name] = 1.2
+    restart(fleet, [alice])
+
+    tasks = fleet.submit([HOST] * 30)
+    fleet.run(30.0)
+
+    assert count_shares(fleet, tasks)[0] >= 8
+    assert alice.state.network.arrivals.by_gossip >= 5  # a poll that is under way can bring the page first
+    assert fleet.root.counts["claims"] == fleet.root.counts["claims granted"]
+    assert set(fleet.announced.values()) == {1}
+
+
 def test_direct_notices_replace_lost_gossip(fleet):
     for worker in fleet.workers.values():
         worker.receives_gossip = False  # the root learns of this only after 30 s

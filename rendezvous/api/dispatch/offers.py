@@ -4,14 +4,14 @@ The ledger chooses the tasks that can be claimed now (``rendezvous.ledger.tasks.
 and kept for it, so that workers do not race. A race would waste claims, and the nearest worker would always win it.
 
 The offer travels by gossip, or over the session of a worker outside the mesh. If it is not claimed in time, the worker
-gets a direct notice, and the task is offered to everyone.
+gets a direct notice, and soon afterwards the task is offered to the next one. If that fails too, it is offered to all.
 """
 
 from __future__ import annotations
 
 import math
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, Protocol
@@ -32,8 +32,12 @@ from swarm.wire.tasks import NO_HOST
 
 __all__: list[str] = []
 
-#: The time for an offer to cross the mesh, and for its claim to return.
+#: The time for an offer to cross the mesh, and for a nearby worker's claim to return.
 CLAIM_TIMEOUT_S: Final = 1.0
+#: The same for a direct notice.
+NOTICE_TIMEOUT_S: Final = 0.25
+#: Workers report their own round trips, so this limits how long one can hold up a page.
+MAX_ROUND_TRIP_S: Final = 2.5
 #: A worker claims at most this many offers in one poll. The same poll asks for other tasks to fill its slots.
 MAX_OFFERS_PER_WORKER: Final = 8
 #: A message costs each worker about as much CPU time as a page. A swarm that has started this many pages within the
@@ -80,6 +84,8 @@ class Offers:
         self._highest_turn = 0
         #: The workers that had pending offers after the last round.
         self._recipients: set[Worker] = set()
+        #: The pending tasks whose offers have been overdue before.
+        self._missed: Final[set[TaskId]] = set()
         #: While the ledger chooses offers, the tasks that have been taken in the meantime.
         self._taken: set[TaskId] | None = None
         self._chosen_at = -math.inf
@@ -113,6 +119,7 @@ class Offers:
         now = self._clock()
         for event in closed:
             self._fleet.offers.pop(event.task, None)
+            self._missed.discard(event.task)
             if event.move is Transition.GRANT and event.host != NO_HOST and event.worker is not None:
                 self._grant_times.append(now)
                 if (worker := self._fleet.get(event.worker)) is not None:
@@ -172,6 +179,15 @@ class Offers:
                 self._notify(worker, ())
             else:
                 self._send(worker, offers)
+        await self._plan_next_token()
+
+    async def _plan_next_token(self) -> None:
+        """Make more offers when a site gains a token. Its queue cannot signal that while it is open for a claim."""
+        if self._fleet.offers and not self.is_busy:
+            withheld = Counter(pending.offer.host for pending in self._fleet.offers.values())
+            now = self._ledger.now()
+            wait_s = await self._ledger.read(lambda reader: reader.find_spare_token_s(withheld, now), brief=True)
+            self._due_at = min(self._due_at, self._clock() + wait_s)
 
     async def _choose(self, workers: Sequence[Worker]) -> dict[WorkerRef, list[Offer]]:
         op = ChooseOffers(workers=tuple(map(_describe, workers)), offered=tuple(self._fleet.offers))
@@ -189,9 +205,10 @@ class Offers:
 
     def _send(self, worker: Worker, offers: Sequence[Offer]) -> None:
         self._recipients.add(worker)
+        expires_at = self._clock() + CLAIM_TIMEOUT_S + _compute_allowance_s(worker)
         direct = []
         for offer in offers:
-            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=self._clock() + CLAIM_TIMEOUT_S)
+            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=expires_at)
             if not self._announce(offer, worker):
                 direct.append(offer.id)
         if direct:
@@ -208,7 +225,7 @@ class Offers:
         return self.announcer.publish(offer)
 
     def _follow_up(self) -> None:
-        """Open each overdue offer to all workers. If nobody claims it then, forget it, so that it is made again."""
+        """Open each overdue offer to any worker that asks. If none does, forget it, so that it is made again."""
         now = self._clock()
         overdue: dict[Worker, list[TaskId]] = {}
         for task, pending in list(self._fleet.offers.items()):
@@ -218,9 +235,11 @@ class Offers:
                 del self._fleet.offers[task]
                 continue
             pending.is_open = True
-            pending.expires_at = now + CLAIM_TIMEOUT_S
-            if self.announcer is not None:
+            pending.expires_at = now + NOTICE_TIMEOUT_S + _compute_allowance_s(pending.worker)
+            if task in self._missed and self.announcer is not None:  # many workers may have vanished together
+                pending.expires_at = max(pending.expires_at, now + CLAIM_TIMEOUT_S)
                 self.announcer.publish(pending.offer)
+            self._missed.add(task)
             overdue.setdefault(pending.worker, []).append(task)
         for worker, tasks in overdue.items():
             self._count_turn(worker)  # otherwise, a worker that ignores offers would always be next
@@ -229,6 +248,11 @@ class Offers:
     def _count_turn(self, worker: Worker) -> None:
         worker.turn = max(worker.turn, self._highest_turn - MAX_MISSED_TURNS) + 1
         self._highest_turn = max(self._highest_turn, worker.turn)
+
+
+def _compute_allowance_s(worker: Worker) -> float:
+    """Return the further time that a distant worker needs: for a poll that is under way, and then for its claim."""
+    return 2 * min(worker.round_trip_s, MAX_ROUND_TRIP_S)
 
 
 def _describe(worker: Worker) -> IdleWorker:

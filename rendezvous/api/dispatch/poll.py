@@ -418,6 +418,7 @@ class PollHandler:
             accepts_resources=True,
             accepts_idle_jobs=True,
             accepts_preparations=True,
+            accepts_round_trip=True,
         )
 
 

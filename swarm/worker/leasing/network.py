@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from swarm.protocol.poll import PollRequest, PollResponse
@@ -9,10 +11,15 @@ from swarm.wire.network import Arrivals, Peers, Transports
 
 __all__: list[str] = []
 
+#: The weight of the latest poll in the smoothed round trip.
+ROUND_TRIP_WEIGHT: Final = 0.25
+#: The root allows every worker this much, so a shorter round trip does not call for a poll of its own.
+NOTABLE_ROUND_TRIP_S: Final = 0.25
+
 
 @attrs.define(kw_only=True)
 class NetworkReport:
-    """The worker's peers and task arrivals. Changes are added to the next poll, and never cause one."""
+    """The worker's peers, task arrivals and round trip. Changes are added to the next poll."""
 
     #: None until the peer is running.
     peers: Peers | None = None
@@ -20,12 +27,26 @@ class NetworkReport:
     arrivals: Arrivals = attrs.field(factory=Arrivals)
     root_accepts: bool = False
     _root_accepts_transports: bool = attrs.field(default=False, init=False)
+    _root_accepts_round_trip: bool = attrs.field(default=False, init=False)
+    _round_trip_s: float | None = attrs.field(default=None, init=False)
     _sent_transports: Transports | None = attrs.field(default=None, init=False)
     _sent_peers: Peers | None = attrs.field(default=None, init=False)
     _sent_arrivals: Arrivals = attrs.field(factory=Arrivals, init=False)
 
     def count_task(self, *, by_gossip: bool) -> None:
         self.arrivals = Arrivals(total=self.arrivals.total + 1, by_gossip=self.arrivals.by_gossip + by_gossip)
+
+    def record_round_trip(self, duration_s: float) -> None:
+        previous_s = duration_s if self._round_trip_s is None else self._round_trip_s
+        self._round_trip_s = previous_s + ROUND_TRIP_WEIGHT * (duration_s - previous_s)
+
+    def get_round_trip_s(self) -> float | None:
+        """Return the round trip to report, or None if the root would reject it."""
+        return round(self._round_trip_s or 0.0, 1) if self._root_accepts_round_trip else None
+
+    def is_round_trip_news(self, request: PollRequest) -> bool:
+        """Return whether the root needs another poll to learn that this worker is far away."""
+        return not request.round_trip_s and (self.get_round_trip_s() or 0.0) >= NOTABLE_ROUND_TRIP_S
 
     def get_new_peers(self) -> Peers | None:
         return self.peers if self.root_accepts and self.peers != self._sent_peers else None
@@ -39,6 +60,7 @@ class NetworkReport:
     def record_root_features(self, response: PollResponse) -> None:
         self.root_accepts = response.accepts_network
         self._root_accepts_transports = response.accepts_transports
+        self._root_accepts_round_trip = response.accepts_round_trip
 
     def record_delivery(self, request: PollRequest) -> None:
         if request.transports is not None:
@@ -52,4 +74,5 @@ class NetworkReport:
         """Assume that the root knows nothing and is an older release, until it responds."""
         self.root_accepts, self._sent_peers, self._sent_arrivals = False, None, Arrivals()
         self._root_accepts_transports = False
+        self._root_accepts_round_trip = False
         self._sent_transports = None

@@ -138,14 +138,8 @@ class OfferQueue:
         return taken
 
     def list_gossiped(self, request: PollRequest, grants: Iterable[Grant]) -> Container[TaskId]:
-        """Return the tasks whose claim an announcement has caused, given the poll that followed the last ``take``.
-
-        Those are the announced tasks, and all other grants if the worker had no other reason to ask for work.
-        """
-        has_reports = request.done or request.failed or request.released
-        if request.offers and self.taken_from_gossip.issuperset(request.offers) and not has_reports:
-            return {grant.task.id for grant in grants}
-        return self.taken_from_gossip
+        """Return the granted tasks that an announcement had named, given the poll that followed the last ``take``."""
+        return self.taken_from_gossip.intersection(request.offers, (grant.task.id for grant in grants))
 
     def due_in_s(self, now: float) -> float | None:
         """Return the time until the first offer is due, or None if the queue is empty."""

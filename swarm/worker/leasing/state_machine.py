@@ -410,6 +410,7 @@ class StateMachine(LeaseTable):
             peers=self.network.get_new_peers(),
             transports=self.network.get_new_transports(),
             arrivals=self.network.get_new_arrivals() if are_stats_due else None,
+            round_trip_s=self.network.get_round_trip_s(),
         )
 
     def _build_limits(self, reported: Container[int], now: float) -> ClaimLimits:
@@ -508,6 +509,8 @@ class StateMachine(LeaseTable):
         self.pause(response.paused)
         if self._polls.resend_at < poll.sent_at:  # a resent poll does not measure the round-trip time
             self._claims.update_prefetch(self.slots, poll, now)
+            self.network.record_round_trip(now - poll.sent_at)
+        self._poll_soon |= self.network.is_round_trip_news(poll.request)
         effects = list(self._apply_verdicts(self._reports.apply_outcomes(poll.reports, response.outcomes, now)))
         self._apply_renewals(response.renewed, sent_at=poll.sent_at)
         for fence in response.lost:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
+import pytest
 
 from swarm.protocol.poll import PollRequest
 from swarm.wire import ErrorBody, encode
@@ -76,7 +77,7 @@ def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
     assert [heartbeat(alice, **NEW_ROOT).arrivals for _ in range(2)] == [Arrivals(total=3, by_gossip=1), None]
 
 
-def test_every_task_of_a_claim_that_gossip_caused_counts_as_gossip() -> None:
+def test_tasks_that_no_message_named_do_not_count_as_gossip() -> None:
     alice = Harness()
     alice.exchange(**NEW_ROOT)
     alice.machine.announced(announcement(1), alice.now)
@@ -84,7 +85,22 @@ def test_every_task_of_a_claim_that_gossip_caused_counts_as_gossip() -> None:
     alice.exchange(grants=(grant(2), grant(3)), **NEW_ROOT)
     heartbeat(alice, grants=(grant(1),), **NEW_ROOT)
 
-    assert alice.machine.network.arrivals == Arrivals(total=3, by_gossip=2)
+    assert alice.machine.network.arrivals == Arrivals(total=3, by_gossip=0)
+
+
+@pytest.mark.parametrize(("accepts", "reported_s"), [(True, 1.2), (False, None)])
+def test_distant_worker_reports_its_round_trip_at_once_if_the_root_accepts_it(
+    accepts: bool, reported_s: float | None
+) -> None:
+    alice = Harness()
+    first = alice.next_poll()
+    alice.advance(1.2)
+    alice.respond(first, accepts_round_trip=accepts)
+
+    assert alice.machine.wait_s(alice.now) == (0.0 if accepts else pytest.approx(HEARTBEAT_S - 1.2))
+    alice.advance(HEARTBEAT_S)
+    assert b"round_trip_s" not in encode(first)
+    assert msgspec.json.decode(encode(alice.next_poll())).get("round_trip_s") == reported_s
 
 
 def test_report_is_bounded_and_prefers_dialled_peers() -> None:
