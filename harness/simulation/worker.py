@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -186,8 +187,10 @@ class Worker:
         self._restart_at = self.timeline.now + seconds
         self.timeline.at(self._restart_at, lambda: None if self.is_up else self.start())
 
-    def leave(self) -> None:
+    def leave(self, *, returns: bool = True) -> None:
         """Shut down gracefully: drain, release the remaining tasks, and exit."""
+        if not returns:
+            self._restart_at = math.inf
         self.counts["workers left"] += 1
         self._apply(self.state.drain(self.now))
         self._step()
