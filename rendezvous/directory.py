@@ -29,6 +29,8 @@ SWARM_FILE: Final = "swarm.json"
 #: The ledger snapshot in a full backup. A root refuses to start in a directory that contains this file.
 LEDGER_COPY: Final = "ledger.backup"
 _SEED_BYTES: Final = 32
+#: GossipSub's sequence numbers count up from the epoch. This allows for six years at the highest message rate.
+_MAX_MESSAGES_PER_EPOCH: Final = 2**32
 
 
 def ledger_url_in(path: Path) -> str:
@@ -99,6 +101,9 @@ class RootDirectory:
     #: This root's own peer seed, used if several roots share the swarm key.
     peer_key = _ChildPath("peer.key")
 
+    #: The gossip epoch of the last start.
+    epoch_file = _ChildPath("gossip.epoch")
+
     @property
     def ledger_url(self) -> str:
         """The URL of this directory's SQLite ledger."""
@@ -168,6 +173,17 @@ class RootDirectory:
         if len(seed) != _SEED_BYTES:
             raise ConfigurationError(f"{self.peer_key} is damaged", hint="delete it to generate a new key")
         return seed
+
+    def start_epoch(self, *, now_ns: int) -> int:
+        """Return a gossip epoch above that of every earlier start, even if the clock has been set back since."""
+        epoch = now_ns
+        with contextlib.suppress(OSError, ValueError):  # it is missing or damaged
+            following = int(self.epoch_file.read_bytes()) + _MAX_MESSAGES_PER_EPOCH
+            if now_ns < following <= MAX_INT:
+                epoch = following
+        with contextlib.suppress(OSError):  # a root must be able to start on a full disk
+            write_private(self.epoch_file, b"%d\n" % epoch)
+        return epoch
 
     def operator_key(self) -> str | None:
         """Return the operator's API key, or None if it has not been created yet.

@@ -331,7 +331,7 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
             announcer = Announcer(
                 server.fleet,
                 root=charter.peer_id,
-                epoch=time.time_ns(),
+                epoch=peer.epoch,
                 clock=time.monotonic,
                 root_url=settings.url,
                 term=charter.term,
@@ -492,6 +492,7 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Root
         mdns=settings.mdns and not is_loopback_only(listen),
         advertisement=_mdns_advertisement(settings, charter),
         known_peers=directory.known_peers,
+        sequence_start=directory.start_epoch(now_ns=time.time_ns()),
     )
     return PeerThread(config, psk=settings.psk)
 

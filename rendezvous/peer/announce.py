@@ -71,7 +71,7 @@ class Announcer:
     Args:
         fleet: The workers that may receive offers.
         root: This root's peer ID.
-        epoch: A number that increases with each restart (Unix time in nanoseconds).
+        epoch: A number that increases with each restart.
         clock: A monotonic clock, in seconds.
         root_url: This root's URL.
         term: The ledger's term.

@@ -63,6 +63,8 @@ class PeerThread:
         self.successor: tuple[tuple[str, ...], int] | None = None
         self.is_member: Callable[[str], bool] = lambda _: False
         self._config = attrs.evolve(config, relay_for=self._ask_is_member)
+        #: The epoch of the root's announcements.
+        self.epoch = config.sequence_start or 0
         self._psk = psk
         self.is_closed = psk is not None
         self._loop = asyncio.get_running_loop()

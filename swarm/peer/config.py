@@ -71,6 +71,7 @@ class PeerConfig:
         is_root_remote: the root is on the internet, even if it has no public address in ``bootstrap``.
         relay_for: on a root, checks whether a peer ID is enrolled, and may therefore use the relay and ask for private
             addresses. Workers punch holes if ``dht`` is set.
+        sequence_start: the GossipSub sequence number to count up from. By default, it comes from the clock.
     """
 
     seed: bytes = attrs.field(repr=False, validator=_validate_seed)
@@ -91,3 +92,4 @@ class PeerConfig:
     open_tunnel: OpenTunnel | None = None
     is_root_remote: bool = False
     relay_for: Callable[[str], Awaitable[bool]] | None = None
+    sequence_start: int | None = None

@@ -410,6 +410,7 @@ class Peer:
             dialer.set_root(root, addresses)
         host = build_host(self._key_pair, listen, psk=config.psk, admission=dialer)
         pubsub, router = build_pubsub(host, topic=config.topic, admission=dialer)
+        pubsub.counter = config.sequence_start or pubsub.counter
         pubsub.set_topic_validator(config.topic, self._make_validator(dialer), is_async_validator=False)
         host.get_network().register_notifee(dialer)
         bitswap = Bitswap(

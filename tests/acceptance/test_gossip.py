@@ -8,7 +8,7 @@ import pytest
 
 from harness.network.netns import new_namespace
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import until
+from harness.scene import Scene, noop, until
 from harness.services.nginx import nginx_command
 from harness.sites import open_site, reply
 
@@ -26,6 +26,13 @@ PROXY = f"""server {{
         proxy_set_header Connection $http_connection;
     }}
 }}"""
+
+CLOCK_AHEAD = """
+import time
+wall, wall_ns = time.time, time.time_ns
+time.time = lambda: wall() + 600
+time.time_ns = lambda: wall_ns() + 600 * 10**9
+"""
 
 
 def build_pages():
@@ -83,3 +90,21 @@ def test_crawl_survives_retries_a_pause_a_late_worker_and_a_restart(scene, has_g
         assert status["tasks_by_gossip"] > 0
     else:
         assert status["tasks_by_gossip"] == 0
+
+
+@pytest.mark.slow
+def test_gossip_resumes_after_a_restart_with_a_corrected_clock(scene):
+    (scene.directory / "sitecustomize.py").write_text(CLOCK_AHEAD)
+    fresh = scene.closing.enter_context(Scene(scene.directory, cold_start=True))
+    root = fresh.root(env={"PYTHONPATH": str(scene.directory)})
+    alice = scene.worker(root, name="alice")
+    until(lambda: alice.listing().get("gossip"), "alice to hear gossip")
+    root.process.stop()
+    root.env = None
+    root.start()
+
+    def arrives_by_gossip():
+        root.api.wait_done(root.api.submit([noop()])["job"])
+        return json.loads((alice.data / "status.json").read_text()).get("tasks_by_gossip")
+
+    until(arrives_by_gossip, "a task to arrive by gossip")

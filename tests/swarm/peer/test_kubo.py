@@ -186,6 +186,19 @@ async def test_subscribed_kubo_relays_gossip(kubo: Rpc) -> None:
         assert root.id not in alice.peers()
 
 
+async def test_kubo_sees_the_sequence_numbers_that_the_root_has_chosen(kubo: Rpc) -> None:
+    topic = "u" + base64.urlsafe_b64encode(TOPIC.encode()).decode().rstrip("=")
+    start = 2**62  # as after a start with a clock that was far ahead
+    url = f"{kubo.kubo.url}/api/v0/pubsub/sub"
+    with httpx.stream("POST", url, params={"arg": topic}, timeout=TEST_TIMEOUT_S) as subscribed:
+        async with open_peer(config(bootstrap=(await kubo.address(),), sequence_start=start)) as root:
+            await eventually(lambda: root.mesh_size)
+            await root.publish(announcement(root.id))
+            seqno = json.loads(await trio.to_thread.run_sync(next, subscribed.iter_lines()))["seqno"]
+
+    assert int.from_bytes(base64.urlsafe_b64decode(seqno.removeprefix("u") + "="), "big") == start + 1
+
+
 async def test_peers_discover_each_other_through_kubo(kubo: Rpc) -> None:
     tag_cid = format_cid(Codec.RAW, hashlib.sha256(TAG.encode()).digest())
     changes = {"dht": True, "dht_interval_s": 0.2, "bootstrap": (await kubo.address(),)}
