@@ -10,8 +10,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from rendezvous.ledger.transfer.format import TEMPORARY_OMISSIONS, JobState, describe_omissions
-from rendezvous.policy.pauses import THE_IMPORT
+from rendezvous.ledger.transfer.format import TEMPORARY_OMISSIONS, JobState, describe_import_pause
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, JobId, Status
@@ -105,10 +104,8 @@ class ExportSummary:
         if line.state is None:
             self._is_earlier = True
             return
-        if line.state.job.omitted:
-            self._omitted[line.job] = describe_omissions(line.state.job.omitted)
-        elif (pause := line.state.job.pause) and pause.who == THE_IMPORT:
-            self._omitted[line.job] = pause.why
+        if cause := describe_import_pause(line.state.job):
+            self._omitted[line.job] = cause
         if TEMPORARY_OMISSIONS.intersection(line.state.job.omitted):
             self._premature.add(line.job)
         if line.state.lost_blocks:

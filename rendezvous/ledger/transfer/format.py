@@ -16,6 +16,7 @@ from typing import Annotated, ClassVar, Final, Literal, get_args
 import msgspec
 from msgspec import Meta
 
+from rendezvous.policy.pauses import THE_IMPORT
 from swarm.wire import CrawlRules, FieldWarning, Request
 from swarm.wire.base import CidText, Count, NameText, TaskIdText, WeiText
 from swarm.wire.jobs import SelectorRepair
@@ -252,6 +253,14 @@ class JobState(Request, frozen=True):
     #: The job with which the remaining pages are compared. It precedes this one in the export.
     baseline: TaskIdText | None = None
     omitted: tuple[Omission, ...] = ()
+
+
+def describe_import_pause(job: JobState) -> str:
+    """Return why an import pauses a job by itself, or an empty string if it does not."""
+    causes = [describe_omissions(job.omitted)] if job.omitted else []
+    if job.pause is not None and job.pause.who == THE_IMPORT:
+        causes.append(job.pause.why)
+    return "; ".join(causes)
 
 
 class Progress(Request, frozen=True):

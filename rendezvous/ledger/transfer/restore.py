@@ -38,6 +38,7 @@ from rendezvous.ledger.transfer.format import (
     State,
     TrailRow,
     WarningRow,
+    describe_import_pause,
     describe_omissions,
 )
 from rendezvous.policy.pauses import THE_IMPORT, Scope
@@ -306,8 +307,8 @@ def finish_import(tx: Transaction, op: FinishImport) -> None:
 def _choose_pause(state: JobState, *, now: float) -> PauseRow | None:
     if not state.omitted:
         return state.pause
-    why = describe_omissions(state.omitted)
-    if state.pause is not None:
+    why = describe_import_pause(state)
+    if state.pause is not None and state.pause.who != THE_IMPORT:
         why += f"; {state.pause.who} had paused it too: {state.pause.why or 'no reason given'}"
     return PauseRow(THE_IMPORT, why, now)
 

@@ -32,6 +32,7 @@ from rendezvous.ledger.transfer.format import (
     State,
     WarningRow,
 )
+from rendezvous.policy.pauses import THE_IMPORT
 from swarm.wire.tasks import MAX_EXPIRY_S
 
 __all__: list[str] = []
@@ -91,6 +92,16 @@ _OMISSIONS: Final = {
         LIMIT 1
     """,  # noqa: S608 -- constants
 }
+#: A crawl may find further links to any site that it has visited.
+_PAUSED_SITES: Final = """
+    SELECT name, who, why, since FROM pauses WHERE scope = 'host' AND resumed_to IS NULL AND EXISTS (
+        SELECT 1 FROM hosts JOIN lanes ON lanes.host = hosts.n JOIN tasks ON tasks.lane = lanes.n
+        WHERE hosts.host = pauses.name AND tasks.job = :job AND (
+            tasks.status IN ('pending', 'waiting', 'active') OR EXISTS (SELECT 1 FROM crawls WHERE job = :job)))
+    ORDER BY name
+"""
+#: Every line of an export repeats its job's pause.
+_MAX_NAMED_SITES: Final = 20
 _EXPIRED_PAID_LEASES: Final = """
     SELECT DISTINCT demands.key FROM tasks JOIN lanes ON lanes.n = tasks.lane JOIN demands ON demands.n = lanes.demand
     WHERE tasks.job = :job AND status = 'pending' AND lease_until IS NOT NULL AND reward_wei != '0'
@@ -133,10 +144,12 @@ def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | No
     budget_wei, has_allowance = _read_budget(select, job)
     baseline = None
     omitted = []
+    pause = next(iter(read_rows(PauseRow)), None)
     if is_unfinished:
         omitted = [omission for omission, sql in _OMISSIONS.items() if list(select(sql, job=job))]
         if _awaits_late_results(select, job):
             omitted.append(Omission.LATE_RESULTS)
+        pause = _add_paused_sites(select, job, pause)
         if crawl and list(select(_JOB_NUMBER, id=crawl.since)):
             baseline = crawl.since
     return JobState(
@@ -146,12 +159,26 @@ def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | No
         crawl=crawl,
         warnings=read_rows(WarningRow),
         repairs=read_rows(RepairRow),
-        pause=next(iter(read_rows(PauseRow)), None),
+        pause=pause,
         budget_wei=budget_wei,
         has_allowance=has_allowance,
         baseline=baseline,
         omitted=tuple(omitted),
     )
+
+
+def _add_paused_sites(select: Select, job: int, pause: PauseRow | None) -> PauseRow | None:
+    """Pause a job in place of the paused sites that it needs, because site rules are not exported."""
+    sites = list(select(_PAUSED_SITES, job=job))
+    if not sites:
+        return pause
+    names = [f"{site.name} (by {site.who}: {site.why or 'no reason given'})" for site in sites[:_MAX_NAMED_SITES]]
+    if unnamed := len(sites) - len(names):
+        names.append(f"and {unnamed} more, which swarm-root rules lists")
+    why = f"it needs sites that the old root has paused: {', '.join(names)}; use swarm-root pause --host on the new one"
+    if pause is not None:
+        why += f"; {pause.who} had paused it too: {pause.why or 'no reason given'}"
+    return PauseRow(THE_IMPORT, why, sites[0].since)
 
 
 def _awaits_late_results(select: Select, job: int) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import re
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -263,6 +264,29 @@ async def test_pauses_and_settings_are_kept_and_omissions_are_named(old: ApiHarn
     assert await read(new, paused) == await read(old, paused)
     assert await work(new) == 0
     assert (await (await new.requester("carol")).post(f"/v1/jobs/{paused}/resume")).status == 200
+
+
+async def test_job_that_needs_a_paused_site_is_named_and_imported_paused(
+    new: ApiHarness, tmp_path: Path, database: str
+) -> None:
+    async with paid_api(tmp_path / "old", ledger=database if "://" in database else None) as old:
+        past = await start(old.operator)
+        assert await work(old, want=2) == 2
+        (later,) = await old.submit(old.operator, urls=("http://h1.example/later",))
+        needy = (await old.operator.get(f"/v1/tasks/{later}")).data["job"]
+        await old.operator.post("/v1/admin/pause", {"host": "h1.example", "why": "the owner asked us to stop"})
+        lines, summary = await export(old), await summarize(old)
+
+    causes = (await load(new, lines))["jobs"]
+
+    site = r"paused: h1\.example \(by operator\S*: the owner asked us to stop\)"
+    (warning,) = summary.list_warnings()
+    assert warning.startswith(f"job {needy} will be imported paused: ")
+    assert re.search(site, warning)
+    assert re.search(site, causes[needy])
+    assert not causes[past]
+    assert await work(new) == 2
+    assert (await read(new, needy))["counts"] == {"pending": 1}
 
 
 async def test_code_and_inputs_need_the_rights_of_a_submission(old: ApiHarness, new: ApiHarness) -> None:
