@@ -13,13 +13,18 @@ if TYPE_CHECKING:
     import aiohttp
 
 
-def open_session(timeout: aiohttp.ClientTimeout, *, keepalive_s: float = 15.0) -> aiohttp.ClientSession:
-    """Create a session that loads CA certificates on its first HTTPS request."""
+def open_session(
+    timeout: aiohttp.ClientTimeout, *, keepalive_s: float = 15.0, socket_path: str | None = None
+) -> aiohttp.ClientSession:
+    """Create a session that loads CA certificates on its first HTTPS request, or one that uses a Unix socket."""
     import aiohttp
 
-    return aiohttp.ClientSession(
-        timeout=timeout, connector=aiohttp.TCPConnector(ssl=trust_certificates(), keepalive_timeout=keepalive_s)
-    )
+    connector: aiohttp.BaseConnector
+    if socket_path is None:
+        connector = aiohttp.TCPConnector(ssl=trust_certificates(), keepalive_timeout=keepalive_s)
+    else:
+        connector = aiohttp.UnixConnector(socket_path, keepalive_timeout=keepalive_s)
+    return aiohttp.ClientSession(timeout=timeout, connector=connector)
 
 
 def import_aiohttp() -> None:

@@ -23,7 +23,7 @@ from swarm.content.walk import MissingWalk
 from swarm.errors import ContentMismatch, IpfsUnreachable, PeerError, StoreFull
 from swarm.model import Cid
 from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity, check_block
-from swarm.storage.kubo_rpc import import_batches, rpc_url
+from swarm.storage.kubo_rpc import import_batches, parse_rpc_address
 from swarm.storage.pack_index import batched
 
 __all__ = ["KuboStore", "open_kubo_store"]
@@ -87,8 +87,8 @@ async def open_kubo_store(
         ConfigurationError: The multiaddr is invalid.
         IpfsUnreachable: Kubo did not respond.
     """
-    url = rpc_url(multiaddr)
-    async with open_session(aiohttp.ClientTimeout(total=timeout_s)) as session:
+    url, socket_path = parse_rpc_address(multiaddr)
+    async with open_session(aiohttp.ClientTimeout(total=timeout_s), socket_path=socket_path) as session:
         if authorization is not None:
             session.headers["Authorization"] = authorization
         store = KuboStore(session, url, address=multiaddr, inline=inline, clock=clock, network_id=network_id)

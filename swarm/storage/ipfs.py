@@ -33,6 +33,7 @@ from swarm.storage.kubo_rpc import (
     imported_count,
     is_not_found,
     rpc_url,
+    shorten_tls,
 )
 
 __all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
@@ -90,7 +91,7 @@ class IpfsUploader:
         headers = {} if api_key is None else {"Authorization": f"Bearer {api_key}"}
         try:
             self._client = ipfshttpclient.Client(
-                multiaddr,
+                shorten_tls(multiaddr),
                 base=f"{path}/api/v0".lstrip("/"),
                 session=True,
                 headers=headers,

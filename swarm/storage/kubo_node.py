@@ -17,7 +17,7 @@ from swarm.model import Cid
 from swarm.net.certificates import trust_certificates
 from swarm.net.error_text import reason_of
 from swarm.net.http_clients import HttpClients
-from swarm.storage.kubo_rpc import NOT_FOUND, rpc_url
+from swarm.storage.kubo_rpc import NOT_FOUND, parse_rpc_address
 from swarm.urls.canonical import is_this_machine
 
 __all__: list[str] = []
@@ -42,9 +42,10 @@ class KuboNode:
     def __init__(self, multiaddr: str, *, timeout_s: float, token: str | None = None) -> None:
         self.address = multiaddr
         self._timeout_s = timeout_s
-        url = httpx.URL(f"{rpc_url(multiaddr)}/api/v0/")
+        origin, self._socket = parse_rpc_address(multiaddr)
+        url = httpx.URL(f"{origin}/api/v0/")
         self._clients = HttpClients()
-        self._create_client = partial(
+        self._build_client = partial(
             httpx.Client,
             base_url=url,
             headers={"Authorization": f"Bearer {token}"} if token else {},
@@ -52,6 +53,9 @@ class KuboNode:
             verify=trust_certificates(None),
             trust_env=not is_this_machine(url.host),
         )
+
+    def _create_client(self) -> httpx.Client:
+        return self._build_client(transport=httpx.HTTPTransport(uds=self._socket) if self._socket else None)
 
     def close(self) -> None:
         self._clients.close()

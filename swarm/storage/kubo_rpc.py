@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -49,11 +50,30 @@ def is_disk_full(error: Exception) -> bool:
     return any(message in str(error).lower() for message in _DISK_FULL)
 
 
+def parse_rpc_address(multiaddr: str) -> tuple[str, str | None]:
+    """Return the URL of a Kubo RPC API, and the path of its Unix socket if it has the form ``/unix/PATH``.
+
+    Use this only for an address that the user has given. Another machine must not be able to name a local socket.
+
+    Raises:
+        ConfigurationError: See ``rpc_url``.
+    """
+    if multiaddr.startswith("/unix/") and (path := multiaddr.removeprefix("/unix/").strip("/")):
+        return "http://localhost", f"/{path}"
+    return rpc_url(multiaddr), None
+
+
+def shorten_tls(multiaddr: str) -> str:
+    """Replace ``/tls/http`` with its older spelling, which is the only one that ipfshttpclient knows."""
+    return re.sub(r"/tls/http\Z", "/https", multiaddr)
+
+
 def rpc_url(multiaddr: str) -> str:
     """Convert a Kubo RPC multiaddr to a URL.
 
     Raises:
-        ConfigurationError: The multiaddr does not match ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT[/http|/https]``.
+        ConfigurationError: The multiaddr does not match ``/ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT``, optionally followed
+            by ``/http``, ``/https`` or ``/tls/http``.
     """
     if "@" in multiaddr or "?" in multiaddr:  # do not repeat a password or a token
         raise ConfigurationError(
@@ -61,7 +81,7 @@ def rpc_url(multiaddr: str) -> str:
             hint="example: /ip4/127.0.0.1/tcp/5001\n"
             "to log in, pass --ipfs-auth-file to swarm-root, or set SWARM_IPFS_TOKEN for swarm",
         )
-    parts = multiaddr.split("/")
+    parts = shorten_tls(multiaddr).split("/")
     try:
         _, kind, host, transport, port, *scheme = parts
         if parts[0] or transport != "tcp" or scheme not in ([], ["http"], ["https"]) or not 0 < int(port) < 65536:
