@@ -15,7 +15,7 @@ import hashlib
 import hmac
 import socket
 import time
-from collections.abc import AsyncIterator, Callable, Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -39,7 +39,7 @@ from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.ledger.db.engine import is_shared
-from rendezvous.ledger.ledger import open_ledger
+from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.sampler import sample_progress
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
@@ -49,6 +49,7 @@ from rendezvous.recovery.watch import follow_recoveries
 from rendezvous.schedules.deliveries import Deliverer
 from rendezvous.schedules.runner import Scheduler
 from rendezvous.settings import RootSettings
+from rendezvous.store import RootStore
 from rendezvous.store.collect import collect_from
 from rendezvous.store.configured import open_configured_store
 from rendezvous.store.copies import copy_manifests, wake_on_completion
@@ -75,12 +76,14 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.process.extras import explain_missing_libp2p
+from swarm.wire import PeerSettings
 from swarm.wire.components import Components
 
 if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.keys import LocalSigner
     from rendezvous.chain.reconcile import ChainSettings, Reconciler
     from rendezvous.chain.view import OutboxRules
+    from rendezvous.intake import Intake
     from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import Advertised, PeerThread
 
@@ -217,142 +220,208 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
     settings.check()
     check_allowed_outputs(settings.allow_output, data=settings.data)
     async with contextlib.AsyncExitStack() as stack:
-        directory = stack.enter_context(open_directory(settings.data, name=settings.name))
-        settings = _restrict_inspection(settings, directory)
-        location = directory.ledger_location(settings.ledger)
-        directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
-        directory = directory.save_urls(settings.url, local_url=settings.local_url)
-        charter = charter_of(settings, directory, shared=is_shared(location))
-        signer = None
-        if settings.rpc is not None:
-            from rendezvous.chain.keys import open_signer
-
-            settings = _with_contract(settings, directory)
-            signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
-        peer = _create_peer(settings, directory, charter) if settings.p2p else None
-        peer_settings = describe_peer(charter, peer, ipfs=rpc_multiaddr(settings), public_url=settings.fixed_public_url)
-        if peer is not None:
-            peer.start()
-            stack.push_async_callback(peer.stop)
-        rate_limiter = await stack.enter_async_context(open_shared_rate_limiter(settings.pacing))
-        ledger = await stack.enter_async_context(
-            open_ledger(
-                location,
-                _ledger_settings(settings, signer, directory),
-                shared_limiter=rate_limiter,
-                checks_nonce=signer is not None,
-            )
-        )
-        charter = attrs.evolve(charter, term=await ledger.read(lambda reader: reader.term()))
-        reconciler = None
-        if signer is not None:
-            from rendezvous.chain.reconcile import open_reconciler
-
-            reconciler = await stack.enter_async_context(
-                open_reconciler(ledger, signer, _chain_settings(settings, directory))
-            )
-            charter = attrs.evolve(
-                charter, ethereum=msgspec.structs.replace(reconciler.ethereum, rpc=settings.advertised_rpc)
-            )
-        store = await stack.enter_async_context(
-            open_configured_store(settings, directory, ledger.reader, inline=inline_manifests(ledger))
-        )
-        store = await stack.enter_async_context(free_when_full(store, partial(collect_from, store, ledger.reader)))
-        if peer is not None:
-            store.recover = LostBlocks(store, peer.find_blocks).recover
-        charter = attrs.evolve(charter, stores=await store.peer_ids())
-        await register_root(ledger, charter, has_peer=peer is not None, bucket=settings.store)
-        if isinstance(store, S3Store):  # registering has shown that no running root uses another store
-            await store.prepare(directory, ledger.reader)
-        directory = directory.save_ledger(location)
-        await ensure_operator_key(directory, ledger, charter)
-        server = await build_server(
-            settings,
-            directory=directory,
-            charter=charter,
-            peer=peer_settings,
-            ledger=ledger,
-            store=store,
-            stop=stop,
-            reconciler=reconciler,
-            signer=signer,
-        )
-        server = attach_peer(server, peer)
-        stack.push_async_callback(server.checks.aclose)
-        stack.push_async_callback(server.baselines.aclose)
-        stack.push_async_callback(save_workers, server)
-        intakes = []
-        if settings.intake:
-            from rendezvous.intake import open_intakes
-
-            intakes = await stack.enter_async_context(
-                open_intakes(
-                    settings.intake,
-                    ledger,
-                    server.metrics,
-                    network_id=charter.network_id,
-                    paid=charter.ethereum is not None,
-                    watch=server.watch,
-                )
-            )
-        app = build_app(server)
-        add_dashboard(app, server)
-        serve_ipfs_rpc(
-            app,
-            server,
-            may_upload=is_worker(server.keys),
-            identity=lambda: None if (info := peer_settings()) is None else (info.id, info.addrs),
-        )
-        services = [
-            save_workers_periodically(server),
-            server.sessions.recheck(server.keys, is_making_progress=server.fleet.load_meter.is_making_progress),
-            server.tunnels.recheck(server.keys),
-            server.waker.run(),
-            follow_cluster(server, peer),
-            sample_progress(ledger),
-            server.watch.run(),
-        ]
-        if not directory.swarm.is_inspection:
-            services += _list_acting_services(settings, server, directory, location=location)
-        if reconciler is not None:
-            services += [reconciler.run(), reconciler.audit_daily(), _check_nonces(settings, server)]
-        services += [intake.run() for intake in intakes]
-        if settings.ipfs is not None:
-            completed = asyncio.Event()
-            stack.enter_context(wake_on_completion(ledger, completed))
-            kubo = (*charter.stores, settings.ipfs)[0]
-            services.append(copy_manifests(ledger, store, completed, file=directory.copies, kubo=kubo))
-        services.append(server.money.run())
-        announcer, woken = None, asyncio.Event()
-        if peer is not None:
-            from rendezvous.peer.announce import Announcer, announce
-
-            services += _list_peer_services(peer, server, directory)
-            announcer = Announcer(
-                server.fleet,
-                root=charter.peer_id,
-                epoch=peer.epoch,
-                clock=time.monotonic,
-                root_url=settings.url,
-                term=charter.term,
-                head_start_s=RESERVED_S,
-            )
-            services.append(announce(announcer, woken, _publisher(peer, server)))
-        # In assign mode, tasks are not announced and gossip carries only heartbeats.
-        task_announcer = None if server.waker.pushes else announcer
-        stack.enter_context(forward_events(server, task_announcer, woken))
-        await stack.enter_async_context(_run_in_background(*services))
+        start = _open_data_directory(stack, settings)
+        _start_peer(stack, start)
+        ledger = await _open_ledger(stack, start)
+        await _open_payments(stack, start, ledger)
+        store = await _open_store(stack, start, ledger)
+        server = await _open_api_server(stack, start, ledger, store, stop=stop)
+        intakes = await _open_intakes(stack, start, server)
+        app = _build_web_app(server, start.peer_settings)
+        announcer = await _start_services(stack, start, server, intakes)
         stack.callback(ledger.begin_shutdown)  # runs before the final saves
         yield RootResources(
-            settings=settings,
-            directory=directory,
-            charter=charter,
+            settings=start.settings,
+            directory=start.directory,
+            charter=start.identity,
             server=server,
             app=app,
-            peer=peer,
-            reconciler=reconciler,
+            peer=start.peer,
+            reconciler=start.reconciler,
             announcer=announcer,
         )
+
+
+@attrs.define(kw_only=True)
+class _StartUp:
+    """The state that the stages of ``open_root`` build up."""
+
+    settings: RootSettings
+    directory: RootDirectory
+    ledger_location: str
+    identity: RootIdentity
+    signer: LocalSigner | None
+    peer: PeerThread | None = None
+    peer_settings: Callable[[], PeerSettings | None] = lambda: None
+    reconciler: Reconciler | None = None
+
+
+def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSettings) -> _StartUp:
+    """Lock the data directory, and load the root's keys."""
+    directory = stack.enter_context(open_directory(settings.data, name=settings.name))
+    settings = _restrict_inspection(settings, directory)
+    location = directory.ledger_location(settings.ledger)
+    directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
+    directory = directory.save_urls(settings.url, local_url=settings.local_url)
+    identity = charter_of(settings, directory, shared=is_shared(location))
+    signer = None
+    if settings.rpc is not None:
+        from rendezvous.chain.keys import open_signer
+
+        settings = _with_contract(settings, directory)
+        signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
+    return _StartUp(settings=settings, directory=directory, ledger_location=location, identity=identity, signer=signer)
+
+
+def _start_peer(stack: contextlib.AsyncExitStack, start: _StartUp) -> None:
+    settings = start.settings
+    if settings.p2p:
+        start.peer = _create_peer(settings, start.directory, start.identity)
+    start.peer_settings = describe_peer(
+        start.identity, start.peer, ipfs=rpc_multiaddr(settings), public_url=settings.fixed_public_url
+    )
+    if start.peer is not None:
+        start.peer.start()
+        stack.push_async_callback(start.peer.stop)
+
+
+async def _open_ledger(stack: contextlib.AsyncExitStack, start: _StartUp) -> Ledger:
+    rate_limiter = await stack.enter_async_context(open_shared_rate_limiter(start.settings.pacing))
+    ledger = await stack.enter_async_context(
+        open_ledger(
+            start.ledger_location,
+            _ledger_settings(start.settings, start.signer, start.directory),
+            shared_limiter=rate_limiter,
+            checks_nonce=start.signer is not None,
+        )
+    )
+    start.identity = attrs.evolve(start.identity, term=await ledger.read(lambda reader: reader.term()))
+    return ledger
+
+
+async def _open_payments(stack: contextlib.AsyncExitStack, start: _StartUp, ledger: Ledger) -> None:
+    if start.signer is None:
+        return
+    from rendezvous.chain.reconcile import open_reconciler
+
+    start.reconciler = await stack.enter_async_context(
+        open_reconciler(ledger, start.signer, _chain_settings(start.settings, start.directory))
+    )
+    ethereum = msgspec.structs.replace(start.reconciler.ethereum, rpc=start.settings.advertised_rpc)
+    start.identity = attrs.evolve(start.identity, ethereum=ethereum)
+
+
+async def _open_store(stack: contextlib.AsyncExitStack, start: _StartUp, ledger: Ledger) -> RootStore:
+    """Open the store, and register the root with it in the cluster."""
+    store = await stack.enter_async_context(
+        open_configured_store(start.settings, start.directory, ledger.reader, inline=inline_manifests(ledger))
+    )
+    store = await stack.enter_async_context(free_when_full(store, partial(collect_from, store, ledger.reader)))
+    if start.peer is not None:
+        store.recover = LostBlocks(store, start.peer.find_blocks).recover
+    start.identity = attrs.evolve(start.identity, stores=await store.peer_ids())
+    await register_root(ledger, start.identity, has_peer=start.peer is not None, bucket=start.settings.store)
+    if isinstance(store, S3Store):  # registering has shown that no running root uses another store
+        await store.prepare(start.directory, ledger.reader)
+    return store
+
+
+async def _open_api_server(
+    stack: contextlib.AsyncExitStack, start: _StartUp, ledger: Ledger, store: RootStore, *, stop: asyncio.Event
+) -> ApiServer:
+    start.directory = start.directory.save_ledger(start.ledger_location)
+    await ensure_operator_key(start.directory, ledger, start.identity)
+    server = await build_server(
+        start.settings,
+        directory=start.directory,
+        charter=start.identity,
+        peer=start.peer_settings,
+        ledger=ledger,
+        store=store,
+        stop=stop,
+        reconciler=start.reconciler,
+        signer=start.signer,
+    )
+    server = attach_peer(server, start.peer)
+    stack.push_async_callback(server.checks.aclose)
+    stack.push_async_callback(server.baselines.aclose)
+    stack.push_async_callback(save_workers, server)
+    return server
+
+
+async def _open_intakes(stack: contextlib.AsyncExitStack, start: _StartUp, server: ApiServer) -> Sequence[Intake]:
+    if not start.settings.intake:
+        return ()
+    from rendezvous.intake import open_intakes
+
+    return await stack.enter_async_context(
+        open_intakes(
+            start.settings.intake,
+            server.ledger,
+            server.metrics,
+            network_id=start.identity.network_id,
+            paid=start.identity.ethereum is not None,
+            watch=server.watch,
+        )
+    )
+
+
+def _build_web_app(server: ApiServer, peer_settings: Callable[[], PeerSettings | None]) -> web.Application:
+    app = build_app(server)
+    add_dashboard(app, server)
+    serve_ipfs_rpc(
+        app,
+        server,
+        may_upload=is_worker(server.keys),
+        identity=lambda: None if (info := peer_settings()) is None else (info.id, info.addrs),
+    )
+    return app
+
+
+async def _start_services(
+    stack: contextlib.AsyncExitStack, start: _StartUp, server: ApiServer, intakes: Sequence[Intake]
+) -> Announcer | None:
+    """Start the background services, and return the source of gossip if there is a peer."""
+    settings, directory = start.settings, start.directory
+    services = [
+        save_workers_periodically(server),
+        server.sessions.recheck(server.keys, is_making_progress=server.fleet.load_meter.is_making_progress),
+        server.tunnels.recheck(server.keys),
+        server.waker.run(),
+        follow_cluster(server, start.peer),
+        sample_progress(server.ledger),
+        server.watch.run(),
+    ]
+    if not directory.swarm.is_inspection:
+        services += _list_acting_services(settings, server, directory, location=start.ledger_location)
+    if start.reconciler is not None:
+        services += [start.reconciler.run(), start.reconciler.audit_daily(), _check_nonces(settings, server)]
+    services += [intake.run() for intake in intakes]
+    if settings.ipfs is not None:
+        completed = asyncio.Event()
+        stack.enter_context(wake_on_completion(server.ledger, completed))
+        kubo = (*start.identity.stores, settings.ipfs)[0]
+        services.append(copy_manifests(server.ledger, server.store, completed, file=directory.copies, kubo=kubo))
+    services.append(server.money.run())
+    announcer, woken = None, asyncio.Event()
+    if start.peer is not None:
+        from rendezvous.peer.announce import Announcer, announce
+
+        services += _list_peer_services(start.peer, server, directory)
+        announcer = Announcer(
+            server.fleet,
+            root=start.identity.peer_id,
+            epoch=start.peer.epoch,
+            clock=time.monotonic,
+            root_url=settings.url,
+            term=start.identity.term,
+            head_start_s=RESERVED_S,
+        )
+        services.append(announce(announcer, woken, _publisher(start.peer, server)))
+    # In assign mode, tasks are not announced and gossip carries only heartbeats.
+    stack.enter_context(forward_events(server, None if server.waker.pushes else announcer, woken))
+    await stack.enter_async_context(_run_in_background(*services))
+    return announcer
 
 
 def _announce_urls(root: RootResources, urls: tuple[str, ...]) -> None:
