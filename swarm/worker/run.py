@@ -26,7 +26,7 @@ import swarm
 from swarm.api.client import open_api_client
 from swarm.content.calls import CODE_KIND
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Executor
+from swarm.executors.base import Executor, Tools
 from swarm.executors.families import get_family
 from swarm.executors.registry import BUILT_IN, Executors
 from swarm.formatting.terminal import escape_line
@@ -42,7 +42,7 @@ from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.worker.copies import JobCopies
 from swarm.worker.dispatch import Counters, Dispatch
-from swarm.worker.duty import apply_owner_limits
+from swarm.worker.duty import Duty, apply_owner_limits
 from swarm.worker.execute import execute
 from swarm.worker.functions import find_children, open_executors
 from swarm.worker.hello import build_full_hello, hello_of
@@ -78,7 +78,7 @@ from swarm.worker.statement import Statements
 from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
 from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
-from swarm.worker.traffic import find_oversized, take_within_cap
+from swarm.worker.traffic import Traffic, find_oversized, take_within_cap
 from swarm.worker.triage import Triage
 from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
@@ -169,7 +169,7 @@ async def run(
         if reporter is None or not reporter.is_shown:
             notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
         notices.start_soon(keep_published, identity, api)
-        means = Resources(
+        resources = Resources(
             identity=identity,
             api=api,
             journal=journal,
@@ -201,7 +201,7 @@ async def run(
                 api.robots,
             ),
         )
-        await work(settings, means, stops=stops, say=say, started=started, reporter=reporter)
+        await work(settings, resources, stops=stops, say=say, started=started, reporter=reporter)
         notices.cancel_scope.cancel()  # these may still be waiting for a root
     blocks.close()
 
@@ -245,237 +245,335 @@ async def work(
     reporter: StatusReporter | None = None,
 ) -> None:
     """Process tasks until stopped. ``clock`` times leases and ``wall`` the owner's limits; see also ``run``."""
-    identity, api, journal = means.identity, means.api, means.journal
-    max_owed_bytes = int(settings.max_disk_bytes * BACKLOG_SHARE)
-    storage = Storage(
-        means.blocks,
-        owed=lambda: referenced_cids(journal),
-        buffer_limit=lambda: min(MAX_BUFFERED_BYTES, max_owed_bytes) - journal.frame_bytes,
-        keeps_copies=settings.keep_results,
-    )
-    counters, wake, leased, p2p, executions = Counters(clock), Wake(), Wake(), PeerHandle(), Executions()
-    hello = build_full_hello(settings, identity, means.executors)
-    machine = StateMachine(
-        boot=uuid.uuid4().hex,
-        hello=hello,
-        instance=identity.instance,
-        now=clock(),
-        want_limit=None if settings.want else 0,
-        concurrency=resolve_concurrency(settings, means.executors),
-    )
-    log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
-
-    children = find_children(means.executors)
-    preparations = Preparations()
-    progress = PreparationReporter(IdleJobReporter(api, children), preparations)
-    marks = MarkKeeper(progress, identity.directory / MARK_FILE)
-
-    def request_update() -> None:
-        machine.request_update(clock())
-        wake.notify()
-
-    def era() -> int:
-        return max(marks.era, api.settings.swarm.term)  # older roots have only a term, which each restore raises
-
+    machine = _create_state_machine(settings, means, now=clock())
+    wake = Wake()
     payee = Payee(settings, means, machine, wake, clock)
-    send_grant, grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
-
     async with (
         AsyncExitStack() as stack,
         payee.open_earnings() as earnings,
         trio.open_nursery() as disk,
         trio.open_nursery() as nursery,
     ):
-        dispatch = Dispatch(
-            machine, executions, journal, send_grant, counters, wake=wake, leased=leased, clock=clock, nursery=disk
-        )
-        payee.attach(dispatch, earnings, stack)
-
-        input_cache = open_cache(identity.directory, settings.max_disk_bytes, means.blocks, storage)
-        copies = JobCopies(identity.directory, means.blocks, storage, input_cache, journal)
-        if means.list_deleted_jobs is not None:
-            nursery.start_soon(copies.run, means.list_deleted_jobs, era)
-        uploads = dispatch.uploads = Uploads(
-            journal,
-            storage,
-            dispatch.hooks(),
-            open_uploader=means.open_uploader,
-            send_blocks=means.send_blocks,
-            send_bundle=means.send_bundle,
-            max_owed_bytes=max_owed_bytes,
-            rng=means.rng,
-            prove=payee.sign,
-            provide=p2p.provide,
-            term=era,
-            awaits_pay=payee.awaits_pay,
-            reserve_space=means.reserve_space,
-            track=copies.add,
-            uses_kubo=lambda: bool(api.settings.swarm.stores),
-        )
-        journal.bind_to_swarm(api.key_id)
-        if not settings.keep_results:
-            journal.clear_accepted()
-        uploads.recover()
-        statements = Statements(
-            machine, dispatch, journal, send=means.send_statement, settings=lambda: api.settings, era=era
-        )
-        statements.check()
-        marks.on_new_era = statements.check
-        nursery.start_soon(marks.run)
-        nursery.start_soon(progress.run, request_update)
-        nursery.start_soon(statements.run)
-
-        def reconnected() -> None:
-            uploads.reconnected()
-            statements.check()
-
-        def stats() -> Stats:
-            return counters.stats(peers=p2p.peers, blocks_bytes=storage.total_bytes)
-
-        if settings.metrics_bind is not None:
-            stack.enter_context(serve_metrics(settings.metrics_bind, stats, partial(p2p.collect_stats, counters)))
-
-        slot_count = 0
-
-        def apply(effects: Iterable[Effect]) -> None:
-            nonlocal slot_count
-            p2p.trust(machine.roots)
-            dispatch.apply(effects)
-            while slot_count < min(counters.grants.total(), machine.max_running):  # slots start on demand
-                slot_count += 1
-                nursery.start_soon(slot, grants.clone(), partial(take_within_cap, traffic, triage.take))
-
-        def check_lease(fence: int) -> None:
-            overdue = machine.check_before_fetch(fence, clock())
-            if overdue:
-                apply(overdue)
-
-        duty, traffic = apply_owner_limits(
-            settings,
-            identity.directory,
-            dispatch,
-            stack,
-            wall=wall,
-            counter=means.byte_counter,
-            measure_unsent=journal.measure_unsent,
-            is_paused=means.is_paused,
-            children=children,
-        )
-        nursery.start_soon(duty.run)
-        if settings.min_wage_wei and children is not None:
-            nursery.start_soon(leave_underpaid_jobs, settings.min_wage_wei, children, machine, dispatch.stall)
-        limiter = RequestLimiter(machine, executions, apply, clock=clock, traffic=traffic)
-        nursery.start_soon(limiter.run)
-        if settings.runs_sent_code:
-            from swarm.worker.code.fetching import Fetcher
-
-            cast("CodeExecutor", means.executors[CODE_KIND]).start(
-                input_cache,
-                machine.withdraw_label,
-                api,
-                identity.address,
-                traffic=traffic,
-                on_received=counters.add_downloaded,
-                start_soon=nursery.start_soon,
-                preparations=preparations,
-                fetcher=Fetcher(cast("ApiClient", api), input_cache, lambda: p2p.peer, nursery.start_soon),
-            )
-        if traffic is None:  # a limited connection is not spent on other workers
-            p2p.inputs = InputServer(input_cache.get_file, key_id=api.key_id, on_sent=counters.add_shared)
-        slot = partial(
-            execute,
-            find_objection=partial(find_oversized, traffic),
-            executors=means.executors,
-            tools=tools_for(
-                means.fetch,
-                means.learn,
-                means.parser,
-                storage,
-                counters,
-                worker=identity.address,
-                max_bytes=settings.max_disk_bytes,
-                check_lease=check_lease,
-                sitemaps=means.sitemaps,
-                save_cookies=means.save_cookies,
-                get_session=means.get_session,
-                gate_for=limiter.gate,
-                browser=means.browser,
-                inputs=Inputs(
-                    api,
-                    input_cache,
-                    lambda: p2p.peer,
-                    traffic,
-                    counters.add_downloaded,
-                    track=copies.add,
-                    preparations=preparations,
-                    read_result=storage.get,
-                ),
-                can_fetch=lambda kind: get_family(means.executors.get(kind)).can_fetch,
-            ),
-            versions={"swarm": swarm.__version__},
-            executions=executions,
-            begin=machine.started,
-            discard=storage.release,
-            withdraw=machine.withdraw_kind,
-            clock=clock,
-        )
-        triage = Triage(machine, dispatch, means.network, SiteCheck(means.fetch, traffic), nursery)
-
-        nursery.start_soon(uploads.run)
-        nursery.start_soon(partial(handle_pushes, api.pushes, machine, apply, wake=wake, clock=clock))
-        nursery.start_soon(
-            partial(
-                poll_loop,
-                machine,
-                marks,
-                apply,
-                wake=wake,
-                clock=clock,
-                stats=stats,
-                reconnected=reconnected,
-                on_response=partial(duty.end_jobs, nursery),
-            )
-        )
-        nursery.start_soon(partial(expire_leases, machine, apply, leased=leased, clock=clock))
-        nursery.start_soon(
-            partial(log_idle, machine, lambda: api.connected, clock=clock, foreign_url=means.foreign_url)
-        )
-        root_peer = RootPeerWatch(api, p2p, settings.ca_file)
-        if settings.p2p:
-            nursery.start_soon(root_peer.run)
-            nursery.start_soon(
-                partial(run_peer, p2p, settings, means, machine, storage, counters=counters, wake=wake, clock=clock)
-            )
-        elif settings.agent is not None:
-            opened = partial(report_addresses, machine, wake)
-            nursery.start_soon(run_introduced_peer, p2p, settings.agent, identity, storage, opened)
+        pipeline = _Pipeline(settings, means, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk)
+        payee.attach(pipeline.dispatch, earnings, stack)
+        # The stages start from the end, because the results of the previous run are recovered first.
+        uploads = pipeline.upload(payee)
+        duty, traffic = pipeline.apply_owner_limits(wall)
+        pipeline.execute(traffic)
+        pipeline.poll(uploads, duty)
+        root_peer = pipeline.receive_offers()
         nursery.start_soon(payee.watch_collateral)
-        if reporter is not None:
-            source = StatusSource(
-                settings,
-                means,
-                machine,
-                counters,
-                p2p,
-                root_peer,
-                clock=clock,
-                children=children,
-                cache=input_cache,
-                cap=duty.cap,
-                result_bytes=lambda: storage.total_bytes,
-            )
-            reporter.read = source.read
-            stack.callback(reporter.freeze)
-            nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
+        pipeline.publish_status(reporter, root_peer, duty)
 
         started()
-        await drain_on_stop(stops, machine, apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
-        p2p.leave()
+        await drain_on_stop(stops, machine, pipeline.apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
+        pipeline.p2p.leave()
         nursery.cancel_scope.cancel()
         disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
     uploads.close()
-    if not settings.keep_results and storage.total_bytes:
-        await storage.evict()
+    if not settings.keep_results and pipeline.storage.total_bytes:
+        await pipeline.storage.evict()
+
+
+def _create_state_machine(settings: WorkerSettings, resources: Resources, *, now: float) -> StateMachine:
+    identity = resources.identity
+    hello = build_full_hello(settings, identity, resources.executors)
+    machine = StateMachine(
+        boot=uuid.uuid4().hex,
+        hello=hello,
+        instance=identity.instance,
+        now=now,
+        want_limit=None if settings.want else 0,
+        concurrency=resolve_concurrency(settings, resources.executors),
+    )
+    log.info("worker_started", worker=identity.address, instance=identity.instance, slots=hello.slots)
+    return machine
+
+
+class _Pipeline:
+    """The state that a worker's stages share. Each stage's method starts its tasks, and returns at once.
+
+    Args:
+        stack: closes resources after the tasks have ended.
+        nursery: runs the stages.
+        disk: runs the writes that may finish during shutdown.
+    """
+
+    def __init__(
+        self,
+        settings: WorkerSettings,
+        resources: Resources,
+        machine: StateMachine,
+        *,
+        wake: Wake,
+        clock: Callable[[], float],
+        stack: AsyncExitStack,
+        nursery: trio.Nursery,
+        disk: trio.Nursery,
+    ) -> None:
+        self._settings: Final = settings
+        self._resources: Final = resources
+        self._machine: Final = machine
+        self._wake: Final = wake
+        self._clock: Final = clock
+        self._stack: Final = stack
+        self._nursery: Final = nursery
+        directory, journal = resources.identity.directory, resources.journal
+        self._max_owed_bytes: Final = int(settings.max_disk_bytes * BACKLOG_SHARE)
+        self.storage: Final = Storage(
+            resources.blocks,
+            owed=lambda: referenced_cids(journal),
+            buffer_limit=lambda: min(MAX_BUFFERED_BYTES, self._max_owed_bytes) - journal.frame_bytes,
+            keeps_copies=settings.keep_results,
+        )
+        self.p2p: Final = PeerHandle()
+        self._counters: Final = Counters(clock)
+        self._leased: Final = Wake()
+        self._executions: Final = Executions()
+        self._children: Final = find_children(resources.executors)
+        self._preparations: Final = Preparations()
+        self._progress: Final = PreparationReporter(IdleJobReporter(resources.api, self._children), self._preparations)
+        self._marks: Final = MarkKeeper(self._progress, directory / MARK_FILE)
+        send_grant, self._grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
+        self.dispatch: Final = Dispatch(
+            machine,
+            self._executions,
+            journal,
+            send_grant,
+            self._counters,
+            wake=wake,
+            leased=self._leased,
+            clock=clock,
+            nursery=disk,
+        )
+        self._input_cache: Final = open_cache(directory, settings.max_disk_bytes, resources.blocks, self.storage)
+        self._copies: Final = JobCopies(directory, resources.blocks, self.storage, self._input_cache, journal)
+        self._statements: Final = Statements(
+            machine,
+            self.dispatch,
+            journal,
+            send=resources.send_statement,
+            settings=lambda: resources.api.settings,
+            era=self._get_era,
+        )
+        self._slot_count = 0
+        #: Set by ``execute``.
+        self._start_slot: Callable[[], None]
+
+    def receive_offers(self) -> RootPeerWatch:
+        """Listen for offers over the root's session, and by gossip."""
+        settings, resources, machine = self._settings, self._resources, self._machine
+        wake, clock, start_soon = self._wake, self._clock, self._nursery.start_soon
+        start_soon(partial(handle_pushes, resources.api.pushes, machine, self.apply, wake=wake, clock=clock))
+        root_peer = RootPeerWatch(resources.api, self.p2p, settings.ca_file)
+        if settings.p2p:
+            start_soon(root_peer.run)
+            peer = partial(run_peer, self.p2p, settings, resources, machine, self.storage)
+            start_soon(partial(peer, counters=self._counters, wake=wake, clock=clock))
+        elif settings.agent is not None:
+            opened = partial(report_addresses, machine, wake)
+            start_soon(run_introduced_peer, self.p2p, settings.agent, resources.identity, self.storage, opened)
+        return root_peer
+
+    def poll(self, uploads: Uploads, duty: Duty) -> None:
+        """Claim tasks, renew their leases and report their outcomes."""
+        machine, clock, start_soon = self._machine, self._clock, self._nursery.start_soon
+        api = self._resources.api
+
+        def request_update() -> None:
+            machine.request_update(clock())
+            self._wake.notify()
+
+        def reconnected() -> None:
+            uploads.reconnected()
+            self._statements.check()
+
+        start_soon(self._marks.run)
+        start_soon(self._progress.run, request_update)
+        start_soon(
+            partial(
+                poll_loop,
+                machine,
+                self._marks,
+                self.apply,
+                wake=self._wake,
+                clock=clock,
+                stats=self._collect_stats,
+                reconnected=reconnected,
+                on_response=partial(duty.end_jobs, self._nursery),
+            )
+        )
+        start_soon(partial(expire_leases, machine, self.apply, leased=self._leased, clock=clock))
+        foreign_url = self._resources.foreign_url
+        start_soon(partial(log_idle, machine, lambda: api.connected, clock=clock, foreign_url=foreign_url))
+
+    def apply(self, effects: Iterable[Effect]) -> None:
+        """Carry out the state machine's decisions, and start slots as they are needed."""
+        self.p2p.trust(self._machine.roots)
+        self.dispatch.apply(effects)
+        while self._slot_count < min(self._counters.grants.total(), self._machine.max_running):
+            self._slot_count += 1
+            self._start_slot()
+
+    def execute(self, traffic: Traffic | None) -> None:
+        """Prepare the slots, which run the granted tasks and pass their results through triage to the uploads."""
+        resources, machine = self._resources, self._machine
+        limiter = RequestLimiter(machine, self._executions, self.apply, clock=self._clock, traffic=traffic)
+        self._nursery.start_soon(limiter.run)
+        if self._settings.runs_sent_code:
+            self._start_code_executor(traffic)
+        if traffic is None:  # a limited connection is not spent on other workers
+            self.p2p.inputs = InputServer(
+                self._input_cache.get_file, key_id=resources.api.key_id, on_sent=self._counters.add_shared
+            )
+        slot = partial(
+            execute,
+            find_objection=partial(find_oversized, traffic),
+            executors=resources.executors,
+            tools=self._build_tools(limiter, traffic),
+            versions={"swarm": swarm.__version__},
+            executions=self._executions,
+            begin=machine.started,
+            discard=self.storage.release,
+            withdraw=machine.withdraw_kind,
+            clock=self._clock,
+        )
+        triage = Triage(machine, self.dispatch, resources.network, SiteCheck(resources.fetch, traffic), self._nursery)
+        take = partial(take_within_cap, traffic, triage.take)
+        self._start_slot = lambda: self._nursery.start_soon(slot, self._grants.clone(), take)
+
+    def upload(self, payee: Payee) -> Uploads:
+        """Recover the previous run's results, and upload those and the new ones."""
+        resources, journal = self._resources, self._resources.journal
+        api = resources.api
+        if resources.list_deleted_jobs is not None:
+            self._nursery.start_soon(self._copies.run, resources.list_deleted_jobs, self._get_era)
+        uploads = self.dispatch.uploads = Uploads(
+            journal,
+            self.storage,
+            self.dispatch.hooks(),
+            open_uploader=resources.open_uploader,
+            send_blocks=resources.send_blocks,
+            send_bundle=resources.send_bundle,
+            max_owed_bytes=self._max_owed_bytes,
+            rng=resources.rng,
+            prove=payee.sign,
+            provide=self.p2p.provide,
+            term=self._get_era,
+            awaits_pay=payee.awaits_pay,
+            reserve_space=resources.reserve_space,
+            track=self._copies.add,
+            uses_kubo=lambda: bool(api.settings.swarm.stores),
+        )
+        journal.bind_to_swarm(api.key_id)
+        if not self._settings.keep_results:
+            journal.clear_accepted()
+        uploads.recover()
+        self._statements.check()
+        self._marks.on_new_era = self._statements.check
+        self._nursery.start_soon(self._statements.run)
+        self._nursery.start_soon(uploads.run)
+        return uploads
+
+    def apply_owner_limits(self, wall: Callable[[], float]) -> tuple[Duty, Traffic | None]:
+        """Enforce the owner's hours, traffic limits and minimum wage."""
+        resources, min_wage_wei = self._resources, self._settings.min_wage_wei
+        duty, traffic = apply_owner_limits(
+            self._settings,
+            resources.identity.directory,
+            self.dispatch,
+            self._stack,
+            wall=wall,
+            counter=resources.byte_counter,
+            measure_unsent=resources.journal.measure_unsent,
+            is_paused=resources.is_paused,
+            children=self._children,
+        )
+        self._nursery.start_soon(duty.run)
+        if min_wage_wei and self._children is not None:
+            stall = self.dispatch.stall
+            self._nursery.start_soon(leave_underpaid_jobs, min_wage_wei, self._children, self._machine, stall)
+        return duty, traffic
+
+    def publish_status(self, reporter: StatusReporter | None, root_peer: RootPeerWatch, duty: Duty) -> None:
+        """Serve the metrics and feed the status, if they are wanted."""
+        if self._settings.metrics_bind is not None:
+            gossip_stats = partial(self.p2p.collect_stats, self._counters)
+            self._stack.enter_context(serve_metrics(self._settings.metrics_bind, self._collect_stats, gossip_stats))
+        if reporter is None:
+            return
+        source = StatusSource(
+            self._settings,
+            self._resources,
+            self._machine,
+            self._counters,
+            self.p2p,
+            root_peer,
+            clock=self._clock,
+            children=self._children,
+            cache=self._input_cache,
+            cap=duty.cap,
+            result_bytes=lambda: self.storage.total_bytes,
+        )
+        reporter.read = source.read
+        self._stack.callback(reporter.freeze)
+        self._nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
+
+    def _start_code_executor(self, traffic: Traffic | None) -> None:
+        from swarm.worker.code.fetching import Fetcher
+
+        api, start_soon = self._resources.api, self._nursery.start_soon
+        cast("CodeExecutor", self._resources.executors[CODE_KIND]).start(
+            self._input_cache,
+            self._machine.withdraw_label,
+            api,
+            self._resources.identity.address,
+            traffic=traffic,
+            on_received=self._counters.add_downloaded,
+            start_soon=start_soon,
+            preparations=self._preparations,
+            fetcher=Fetcher(cast("ApiClient", api), self._input_cache, lambda: self.p2p.peer, start_soon),
+        )
+
+    def _build_tools(self, limiter: RequestLimiter, traffic: Traffic | None) -> Callable[[Grant], Tools]:
+        resources = self._resources
+        inputs = Inputs(
+            resources.api,
+            self._input_cache,
+            lambda: self.p2p.peer,
+            traffic,
+            self._counters.add_downloaded,
+            track=self._copies.add,
+            preparations=self._preparations,
+            read_result=self.storage.get,
+        )
+        return tools_for(
+            resources.fetch,
+            resources.learn,
+            resources.parser,
+            self.storage,
+            self._counters,
+            worker=resources.identity.address,
+            max_bytes=self._settings.max_disk_bytes,
+            check_lease=self._check_lease,
+            sitemaps=resources.sitemaps,
+            save_cookies=resources.save_cookies,
+            get_session=resources.get_session,
+            gate_for=limiter.gate,
+            browser=resources.browser,
+            inputs=inputs,
+            can_fetch=lambda kind: get_family(resources.executors.get(kind)).can_fetch,
+        )
+
+    def _check_lease(self, fence: int) -> None:
+        if overdue := self._machine.check_before_fetch(fence, self._clock()):
+            self.apply(overdue)
+
+    def _collect_stats(self) -> Stats:
+        return self._counters.stats(peers=self.p2p.peers, blocks_bytes=self.storage.total_bytes)
+
+    def _get_era(self) -> int:
+        return max(self._marks.era, self._resources.api.settings.swarm.term)  # before the first poll, only the term
 
 
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
