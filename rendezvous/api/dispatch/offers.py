@@ -1,17 +1,21 @@
-"""Offers of pages to idle workers, in turns.
+"""The choice of the workers to tell about a task. Gossip and direct notices carry the decision.
 
-The ledger chooses the tasks that can be claimed now (``rendezvous.ledger.tasks.offers``). Each is offered to one worker
-and kept for it, so that workers do not race. A race would waste claims, and the nearest worker would always win it.
+Pages are offered to idle workers in turns. The ledger chooses those that can be claimed now
+(``rendezvous.ledger.tasks.offers``). Each is offered to one worker and kept for it, so that workers do not race. A race
+would waste claims, and the nearest worker would always win it.
 
 The offer travels by gossip, or over the session of a worker outside the mesh. If it is not claimed in time, the worker
 gets a direct notice, and soon afterwards the task is offered to the next one. If that fails too, it is offered to all.
+
+Tasks without URLs, and the new pages of a busy swarm, go to idle workers by direct notice. They are announced only if
+they stay unclaimed.
 """
 
 from __future__ import annotations
 
 import math
 import random
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, Protocol
@@ -19,6 +23,7 @@ from typing import Final, Protocol
 import msgspec
 
 from rendezvous.fleet.registry import Fleet, PendingOffer
+from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -26,7 +31,7 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
 from rendezvous.policy.versions import knows_recipients
 from swarm.model import Status, TaskId, Transition
-from swarm.wire import Offer
+from swarm.wire import Offer, encode
 from swarm.wire.gossip import tag_recipient
 from swarm.wire.tasks import NO_HOST
 
@@ -101,6 +106,40 @@ class Offers:
     @property
     def is_busy(self) -> bool:
         return self._clock() - self._grant_times[0] < BUSY_WINDOW_S
+
+    def handle_ready(self, events: Sequence[LedgerEvent]) -> bool:
+        """Decide how workers learn of tasks that became ready. Return True if that needs a round of offers."""
+        takes_turns = any(event.host != NO_HOST for event in events) and not self.is_busy and self.are_needed
+        if takes_turns:
+            self.request()
+            events = [event for event in events if event.host == NO_HOST]
+        self._send_notices(events)
+        if self.announcer is not None:
+            self.announcer.handle_events(events)
+        return takes_turns
+
+    def _send_notices(self, events: Sequence[LedgerEvent]) -> None:
+        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
+        is_loaded = self._fleet.load_meter.report_after_s > 0
+        groups: dict[tuple[str, bytes, str | None], list[LedgerEvent]] = defaultdict(list)
+        for event in events:
+            groups[event.kind, encode(event.requires), event.code_sender].append(event)
+        for group in groups.values():
+            idle = []
+            for worker in self._fleet.idle(group[0].kind, group[0].requires, owner=group[0].owner):
+                if (rules := worker.facts.filter) is None:
+                    idle.append(worker)
+                elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
+                    self._notify(worker, tuple(accepted[: worker.free]))
+            woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
+            for index, worker in enumerate(woken):
+                if is_loaded and worker.takes_unoffered:  # it takes the head of the queue, which needs no lookups
+                    self._notify(worker, ())
+                    continue
+                tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
+                if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
+                    self._fleet.reserve(worker, tasks)
+                self._notify(worker, tasks)
 
     def request(self, *, within_s: float = math.inf) -> None:
         """Look for tasks to offer in the next round, or within this time if the swarm is busy."""

@@ -1,7 +1,6 @@
 """Wake-ups for idle workers, whatever made a task available.
 
-Normally workers claim tasks. Pages are offered to them in turns, by gossip (``offers``). ``Waker`` uses their sessions
-instead for tasks without URLs and for the new pages of a busy swarm, which are announced only if they stay unclaimed.
+Normally workers claim tasks. ``offers`` chooses whom to tell, and ``Waker`` runs its rounds and sends direct notices.
 With ``--mode assign``, ``Assigner`` pushes tasks. In both modes, an idle worker is granted a function call in the
 commit that accepts it.
 
@@ -14,7 +13,6 @@ import asyncio
 import contextlib
 import math
 import random
-from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import ClassVar, Final
 
@@ -25,7 +23,6 @@ from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.families.base import Baselines, Services
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet.registry import Fleet
-from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
@@ -34,7 +31,7 @@ from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
 from swarm.errors import SwarmError
 from swarm.model import Refusal, Status, TaskId
-from swarm.wire import DEFAULT_TIER, encode
+from swarm.wire import DEFAULT_TIER
 from swarm.wire.tasks import NO_HOST
 
 log = structlog.get_logger()
@@ -107,37 +104,8 @@ class Waker:
             return
         if any(event.tier != DEFAULT_TIER for event in events):
             self._fleet.load_meter.record_priority_work()
-        has_pages = any(event.host != NO_HOST for event in events)
-        if has_pages and not self.offers.is_busy and self.offers.are_needed:
-            self.offers.request()
+        if self.offers.handle_ready(events):
             self.schedule_round()
-            events = [event for event in events if event.host == NO_HOST]
-        self._notify(events)
-        if self.offers.announcer is not None:
-            self.offers.announcer.handle_events(events)
-
-    def _notify(self, events: Sequence[LedgerEvent]) -> None:
-        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
-        is_loaded = self._fleet.load_meter.report_after_s > 0
-        groups: dict[tuple[str, bytes, str | None], list[LedgerEvent]] = defaultdict(list)
-        for event in events:
-            groups[event.kind, encode(event.requires), event.code_sender].append(event)
-        for group in groups.values():
-            idle = []
-            for worker in self._fleet.idle(group[0].kind, group[0].requires, owner=group[0].owner):
-                if (rules := worker.facts.filter) is None:
-                    idle.append(worker)
-                elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
-                    self._wake(worker, tuple(accepted[: worker.free]))
-            woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
-            for index, worker in enumerate(woken):
-                if is_loaded and worker.takes_unoffered:  # it takes the head of the queue, which needs no lookups
-                    self._wake(worker)
-                    continue
-                tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
-                if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
-                    self._fleet.reserve(worker, tasks)
-                self._wake(worker, tasks)
 
     def wake_all(self) -> None:
         """Wake every idle worker, after a change that produces no task event."""
