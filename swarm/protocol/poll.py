@@ -91,7 +91,7 @@ class Released(Request, frozen=True):
 
     task: TaskIdText
     fence: Fence
-    #: True if the call has only waited for an installation. Sent only after a response with ``accepts_preparations``.
+    #: True if the call has only waited for an installation.
     is_unstarted: bool = False
 
 
@@ -212,9 +212,9 @@ class PollRequest(Request, frozen=True):
     mark: _MarkText | None = None
     #: Sent when it has changed, and only after a response with ``accepts_transports``.
     transports: Transports | None = None
-    #: The jobs that have only idle processes on the worker. Sent only after a response with ``accepts_idle_jobs``.
+    #: The jobs that have only idle processes on the worker.
     idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
-    #: All current installations and downloads. Sent only after a response with ``accepts_preparations``.
+    #: All current installations and downloads.
     preparations: Annotated[tuple[Preparation, ...], Meta(max_length=MAX_PREPARATIONS)] = ()
     #: The time that its recent polls took. Sent only after a response with ``accepts_round_trip``.
     round_trip_s: Seconds | None = None

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from swarm.functions.children import Children
 from swarm.protocol.poll import MAX_IDLE_JOBS, PollRejected, PollRequest, PollResponse
 from swarm.worker.leasing.poll import PollClient
-from swarm.worker.leasing.reports import MALFORMED
 
 __all__: list[str] = []
 
@@ -25,7 +24,6 @@ class IdleJobReporter:
     def __init__(self, api: PollClient, children: Children | None) -> None:
         self._api: Final = api
         self._children: Final = children
-        self._root_accepts = False
         self._next_at = -math.inf
 
     @property
@@ -33,16 +31,9 @@ class IdleJobReporter:
         return self._api.sessions
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
-        """Send a poll. If its idle jobs are rejected, as after a downgrade of the root, send it again without them."""
         jobs: tuple[str, ...] = ()
-        if self._children is not None and self._root_accepts and trio.current_time() >= self._next_at:
+        if self._children is not None and trio.current_time() >= self._next_at:
             jobs = tuple(self._children.list_idle_jobs()[:MAX_IDLE_JOBS])
         if jobs:
             self._next_at = trio.current_time() + MIN_INTERVAL_S
-        response = await self._api.poll(replace(request, idle_jobs=jobs))
-        if isinstance(response, PollResponse):
-            self._root_accepts = response.accepts_idle_jobs
-        elif jobs and response.error.code in MALFORMED:
-            self._root_accepts = False
-            return await self.poll(request)
-        return response
+        return await self._api.poll(replace(request, idle_jobs=jobs))

@@ -18,7 +18,6 @@ from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_SLOTS
 from swarm.wire.preparations import FILES, MAX_ERROR_CHARS, MAX_PREPARATIONS, Preparation
 from swarm.worker.leasing.poll import PollClient
-from swarm.worker.leasing.reports import MALFORMED
 from swarm.worker.wake import Wake
 
 __all__: list[str] = []
@@ -93,7 +92,6 @@ class PreparationReporter:
     def __init__(self, api: PollClient, preparations: Preparations) -> None:
         self._api: Final = api
         self._preparations: Final = preparations
-        self._root_accepts = False
         self._sent: list[Progress] = []
 
     @property
@@ -114,10 +112,9 @@ class PreparationReporter:
                 request_poll()
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
-        """Send a poll. If the additions are rejected, as after a downgrade of the root, send it again without them."""
         self._sent = self._list_due()
         entries = [(progress, job) for progress in self._sent for job in sorted(progress.jobs)][:MAX_PREPARATIONS]
-        unstarted = self._preparations.unstarted if self._root_accepts else ()
+        unstarted = self._preparations.unstarted
         extended = replace(
             request,
             preparations=tuple(_describe(progress, job) for progress, job in entries),
@@ -125,17 +122,11 @@ class PreparationReporter:
         )
         response = await self._api.poll(extended)
         if isinstance(response, PollResponse):
-            self._root_accepts = response.accepts_preparations
             for progress, job in entries:
                 _acknowledge(progress, job, has_ended=job in response.ended_jobs)
-        elif extended != request and response.error.code in MALFORMED:
-            self._root_accepts = False
-            return await self.poll(request)
         return response
 
     def _list_due(self) -> list[Progress]:
-        if not self._root_accepts:
-            return []
         before = trio.current_time() - MIN_AGE_S
         return [progress for progress in self._preparations.steps if progress.jobs and progress.started_at <= before]
 

@@ -1,11 +1,9 @@
-"""A worker reports its installations only to a root that understands them, and keeps them while a job needs them."""
+"""A worker reports its installations, and keeps them while a job needs them."""
 
 import trio
 
 from swarm.functions.children import MAX_IDLE_S
-from swarm.model import RefusalCode
-from swarm.protocol.poll import PollRejected, PollRequest, PollResponse, Released
-from swarm.wire import ErrorBody
+from swarm.protocol.poll import PollRequest, PollResponse, Released
 from swarm.wire.preparations import FILES, PACKAGES, PreparationView, summarize_preparations
 from swarm.worker.preparations import GRACE_S, MIN_AGE_S, PreparationReporter, Preparations, Progress
 
@@ -14,27 +12,24 @@ REQUEST = PollRequest(boot="boot-one", n=1, free=1, released=(Released("task", 1
 
 class Root:
     def __init__(self):
-        self.is_old = False
         self.ended_jobs = ()
         self.received = []
 
     async def poll(self, request):
         self.received.append(request)
-        if self.is_old and request != REQUEST:
-            return PollRejected(n=request.n, error=ErrorBody(code=RefusalCode.BAD_REQUEST, message="unknown field"))
-        return PollResponse(n=request.n, accepts_preparations=not self.is_old, ended_jobs=self.ended_jobs)
+        return PollResponse(n=request.n, ended_jobs=self.ended_jobs)
 
 
-async def test_reports_follow_a_downgrade_of_the_root(autojump_clock):
+async def test_polls_carry_lasting_steps_and_mark_unstarted_calls(autojump_clock):
     root = Root()
     preparations = Preparations()
     preparations.unstarted["task"] = None
     reporter = PreparationReporter(root, preparations)
     with preparations.track(Progress(PACKAGES, {"job"})):
+        await reporter.poll(REQUEST)
         await trio.sleep(MIN_AGE_S)
-        for root.is_old in (False, False, True, True):
-            assert isinstance(await reporter.poll(REQUEST), PollResponse)
-    assert [request == REQUEST for request in root.received] == [True, False, False, True, True]
+        await reporter.poll(REQUEST)
+    assert root.received[0].preparations == ()
     assert root.received[1].released[0].is_unstarted
     assert [one.job for one in root.received[1].preparations] == ["job"]
 
