@@ -105,6 +105,16 @@ def is_excused(reason: str, worker: int, *, failed: Set[int], reaching: Set[int]
     return worker not in reaching and worker not in failed and len(failed) < limit and not others.isdisjoint(reaching)
 
 
+def keeps_last_attempt(worker: int, *, failed: Set[int], reaching: Set[int], others: Set[int]) -> bool:
+    """Return whether a page's last attempt is saved for a worker that has not tried it. See ``is_excused``."""
+    if worker in reaching or worker in failed or len(failed) >= MAX_HANDOVERS:
+        return False
+    untried = others - failed
+    if reaching:
+        return not untried.isdisjoint(reaching)
+    return bool(untried) and len(others) < LARGE_SWARM
+
+
 def compute_quarantine_s(quarantines: int) -> float:
     """Return the length of a quarantine, given the number of the worker's previous ones on the site."""
     return backoff_delay(FIRST_QUARANTINE_S, MAX_QUARANTINE_S, retries=quarantines)

@@ -108,6 +108,31 @@ def test_dead_site_blames_nobody_and_gets_only_the_usual_attempts(tmp_path, work
         assert not list_quarantines(fleet)
 
 
+@pytest.mark.parametrize(("workers", "reason", "pages"), [(5, "timeout", 20), (4, "connect", 1)])
+def test_last_attempt_is_kept_for_the_only_healthy_worker(tmp_path, workers, reason, pages):
+    with open_swarm(tmp_path, workers=workers) as fleet:
+        *firewalled, healthy = fleet.workers.values()
+        fleet.sites.all[HOST].unreachable_from = {worker.name: reason for worker in firewalled}
+        healthy.hold(70.0 if pages == 1 else 0.0)
+
+        fleet.submit([HOST] * pages)
+        fleet.run(200.0)
+
+        assert fleet.completed == pages
+
+
+def test_worker_that_refuses_the_address_returns_the_retry(tmp_path):
+    with open_swarm(tmp_path, workers=2) as fleet:
+        alice, bob = fleet.workers.values()
+        unreachable = fleet.sites.all[HOST].unreachable_from = {alice.name: "connect", bob.name: "address_refused"}
+        fleet.submit([HOST] * 4)
+        fleet.run(6.0)
+        del unreachable[alice.name]
+        fleet.run(60.0)
+
+        assert fleet.completed == 4
+
+
 def test_outage_of_a_site_blames_nobody(tmp_path):
     with open_swarm(tmp_path) as fleet:
         fleet.submit([HOST] * 60)

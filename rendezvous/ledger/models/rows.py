@@ -127,6 +127,10 @@ class TaskRow(msgspec.Struct, gc=False):
             losses = [other for other in losses if not (other.is_failure and other.worker == loss.worker)]
         self.lost = orjson.dumps([attrs.astuple(entry) for entry in (*losses, loss)]).decode()
 
+    def remove_failure(self, worker: int) -> None:
+        kept = [attrs.astuple(one) for one in decode_losses(self.lost) if not (one.is_failure and one.worker == worker)]
+        self.lost = orjson.dumps(kept).decode() if kept else None
+
     def remove_last_loss(self) -> None:
         entries = orjson.loads(self.lost or "[]")[:-1]
         self.lost = orjson.dumps(entries).decode() if entries else None

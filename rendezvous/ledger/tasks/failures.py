@@ -115,7 +115,10 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_dec
         False if the task was not requeued. It is then unchanged.
     """
     requirements = row.requirements
-    tried = requirements.passed_over | requirements.declined_by | {worker}
+    passed_over = requirements.passed_over
+    if requirements.rules.depends_on_site:  # a worker that had a network failure may try again
+        passed_over -= {failure.worker for failure in row.failures()}
+    tried = passed_over | requirements.declined_by | {worker}
     if requirements.has_context or len(tried) > MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
     excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.list_excluded(requirements)
@@ -123,9 +126,11 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_dec
         row.reason, row.detail = None, detail  # shown by ``swarm why``
         tx.hosts.place(row, declined_by=requirements.declined_by | {worker})
     elif tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=row.host_name):
-        tx.hosts.place(row, passed_over=requirements.passed_over | {worker})
+        tx.hosts.place(row, passed_over=passed_over | {worker})
     else:
         return False
+    if requirements.rules.depends_on_site:
+        row.remove_failure(worker)
     row.passed_until = row.passed_until or tx.now + PASSED_OVER_S
     release_task(tx, row, Actor.ASSIGNEE, detail=detail)
     return True

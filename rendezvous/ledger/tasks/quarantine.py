@@ -119,7 +119,8 @@ def handle_block_report(tx: Transaction, report: Report) -> None:
 def _is_unanimous(tx: Transaction, row: TaskRow) -> bool:
     """Check whether the host has recently limited every live worker that could run the task."""
     workers = tx.workers(tx.fleet.eligible(row.requirements, now=tx.now))
-    return all(tx.rule_cache.record(worker.n, row.host).is_held(tx.now - SLOWDOWN_S) for worker in workers)
+    records = (tx.rule_cache.record(worker.n, row.host) for worker in workers)
+    return all(record.is_held(tx.now - SLOWDOWN_S) or record.is_quarantined(tx.now) for record in records)
 
 
 def _slow_host(tx: Transaction, report: Report, *, wait_s: float) -> None:

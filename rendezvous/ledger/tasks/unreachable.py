@@ -17,7 +17,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY
 from rendezvous.policy.quarantine import start_quarantine
-from rendezvous.policy.reachability import LARGE_SWARM, SiteReach, compute_quarantine_s, is_excused
+from rendezvous.policy.reachability import LARGE_SWARM, SiteReach, compute_quarantine_s, is_excused, keeps_last_attempt
 from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import NETWORK_REASONS, Actor, Reason
 from swarm.wire.workers import to_line
@@ -62,6 +62,8 @@ def requeue_failed_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
         return False
     row.add_loss(Loss(worker.n, tx.now, is_failure=True))
     is_free = is_excused(item.reason, worker.n, failed=failed, reaching=reaching, others=others)
+    if row.attempts + 1 >= row.max_attempts:
+        is_free |= keeps_last_attempt(worker.n, failed=failed, reaching=reaching, others=others)
     if is_free or worker.n in failed or len(others) < LARGE_SWARM:
         _pass_over(tx, row, worker.n, others)
     if is_free:
