@@ -134,6 +134,8 @@ class Worker:
     takes_only_offers: bool = True
     #: A count of its pages. Among idle workers, the one with the lowest count gets the next offer.
     turn: int = 0
+    #: True while some of its grants are waiting for the store.
+    awaits_grants: bool = False
     #: The time that its recent polls took, or 0 if that is negligible or it is too old to say.
     round_trip_s: float = 0.0
 

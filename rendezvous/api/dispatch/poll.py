@@ -250,6 +250,8 @@ class PollHandler:
         return msgspec.structs.replace(response, retry_after_s=max(delay_s, response.retry_after_s or 0.0))
 
     async def _process(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
+        if worker.awaits_grants:  # grants that piled up while the store hangs would all reach their sites at once
+            poll = msgspec.structs.replace(poll, offers=(), want=0)
         with self._fleet.load_meter.track_request():
             return await self._apply(worker, poll, received)
 
@@ -344,7 +346,8 @@ class PollHandler:
             for lease, grant in grants.items()
             if lease in prepared
         )
-        retry_after_s = result.retry_after_s if len(ready) == len(grants) else RETRY_AFTER_OUTAGE_S
+        was_waiting, worker.awaits_grants = worker.awaits_grants, len(ready) < len(grants)
+        retry_after_s = RETRY_AFTER_OUTAGE_S if was_waiting or worker.awaits_grants else result.retry_after_s
         return msgspec.structs.replace(result, granted=ready, retry_after_s=retry_after_s)
 
     def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
