@@ -74,6 +74,8 @@ class _PendingOperation:
 class _Store:
     """The store. Manifests are inline, and every call returns the same value, so it has only that record."""
 
+    is_local = True
+
     async def list_unstored(self, contents: object) -> tuple[()]:
         return ()
 
@@ -489,6 +491,7 @@ class Root:
             return
         if isinstance(response, PollResponse):
             self._checker.check_outcomes(incoming.worker, incoming.poll, response)
+            self.counts["claims granted"] += sum(grant.task.id in incoming.poll.offers for grant in response.grants)
         if isinstance(response, Refusal):
             response = PollRejected(n=incoming.poll.n, error=error_body(response))
         incoming.respond(response)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
@@ -186,8 +187,10 @@ class Worker:
         self._restart_at = self.timeline.now + seconds
         self.timeline.at(self._restart_at, lambda: None if self.is_up else self.start())
 
-    def leave(self) -> None:
+    def leave(self, *, returns: bool = True) -> None:
         """Shut down gracefully: drain, release the remaining tasks, and exit."""
+        if not returns:
+            self._restart_at = math.inf
         self.counts["workers left"] += 1
         self._apply(self.state.drain(self.now))
         self._step()
@@ -405,7 +408,7 @@ class Worker:
         if POISON_PATH in urls[index]:
             self._later(CRASH_AFTER_S, self._crash)
             return
-        response = self.sites.request(urls[index].split("/")[2])
+        response = self.sites.request(urls[index].split("/")[2], self.name)
         if self.lies and self.rng.random() < 0.7:
             self._later(
                 response.after_s, lambda: self._finish(grant, "blocked", MAX_RETRY_AFTER_S if self.eternal else None)

@@ -1,17 +1,21 @@
-"""Offers of pages to idle workers, in turns.
+"""The choice of the workers to tell about a task. Gossip and direct notices carry the decision.
 
-The ledger chooses the tasks that can be claimed now (``rendezvous.ledger.tasks.offers``). Each is offered to one worker
-and kept for it, so that workers do not race. A race would waste claims, and the nearest worker would always win it.
+Pages are offered to idle workers in turns. The ledger chooses those that can be claimed now
+(``rendezvous.ledger.tasks.offers``). Each is offered to one worker and kept for it, so that workers do not race. A race
+would waste claims, and the nearest worker would always win it.
 
 The offer travels by gossip, or over the session of a worker outside the mesh. If it is not claimed in time, the worker
-gets a direct notice, and the task is offered to everyone.
+gets a direct notice, and soon afterwards the task is offered to the next one. If that fails too, it is offered to all.
+
+Tasks without URLs, and the new pages of a busy swarm, go to idle workers by direct notice. They are announced only if
+they stay unclaimed.
 """
 
 from __future__ import annotations
 
 import math
 import random
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from itertools import islice
 from typing import Final, Protocol
@@ -19,6 +23,7 @@ from typing import Final, Protocol
 import msgspec
 
 from rendezvous.fleet.registry import Fleet, PendingOffer
+from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
@@ -26,14 +31,18 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
 from rendezvous.policy.versions import knows_recipients
 from swarm.model import Status, TaskId, Transition
-from swarm.wire import Offer
+from swarm.wire import Offer, encode
 from swarm.wire.gossip import tag_recipient
 from swarm.wire.tasks import NO_HOST
 
 __all__: list[str] = []
 
-#: The time for an offer to cross the mesh, and for its claim to return.
+#: The time for an offer to cross the mesh, and for a nearby worker's claim to return.
 CLAIM_TIMEOUT_S: Final = 1.0
+#: The same for a direct notice.
+NOTICE_TIMEOUT_S: Final = 0.25
+#: Workers report their own round trips, so this limits how long one can hold up a page.
+MAX_ROUND_TRIP_S: Final = 2.5
 #: A worker claims at most this many offers in one poll. The same poll asks for other tasks to fill its slots.
 MAX_OFFERS_PER_WORKER: Final = 8
 #: A message costs each worker about as much CPU time as a page. A swarm that has started this many pages within the
@@ -80,6 +89,8 @@ class Offers:
         self._highest_turn = 0
         #: The workers that had pending offers after the last round.
         self._recipients: set[Worker] = set()
+        #: The pending tasks whose offers have been overdue before.
+        self._missed: Final[set[TaskId]] = set()
         #: While the ledger chooses offers, the tasks that have been taken in the meantime.
         self._taken: set[TaskId] | None = None
         self._chosen_at = -math.inf
@@ -95,6 +106,40 @@ class Offers:
     @property
     def is_busy(self) -> bool:
         return self._clock() - self._grant_times[0] < BUSY_WINDOW_S
+
+    def handle_ready(self, events: Sequence[LedgerEvent]) -> bool:
+        """Decide how workers learn of tasks that became ready. Return True if that needs a round of offers."""
+        takes_turns = any(event.host != NO_HOST for event in events) and not self.is_busy and self.are_needed
+        if takes_turns:
+            self.request()
+            events = [event for event in events if event.host == NO_HOST]
+        self._send_notices(events)
+        if self.announcer is not None:
+            self.announcer.handle_events(events)
+        return takes_turns
+
+    def _send_notices(self, events: Sequence[LedgerEvent]) -> None:
+        """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
+        is_loaded = self._fleet.load_meter.report_after_s > 0
+        groups: dict[tuple[str, bytes, str | None], list[LedgerEvent]] = defaultdict(list)
+        for event in events:
+            groups[event.kind, encode(event.requires), event.code_sender].append(event)
+        for group in groups.values():
+            idle = []
+            for worker in self._fleet.idle(group[0].kind, group[0].requires, owner=group[0].owner):
+                if (rules := worker.facts.filter) is None:
+                    idle.append(worker)
+                elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
+                    self._notify(worker, tuple(accepted[: worker.free]))
+            woken = idle if len(idle) <= len(group) else self._rng.sample(idle, len(group))
+            for index, worker in enumerate(woken):
+                if is_loaded and worker.takes_unoffered:  # it takes the head of the queue, which needs no lookups
+                    self._notify(worker, ())
+                    continue
+                tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
+                if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
+                    self._fleet.reserve(worker, tasks)
+                self._notify(worker, tasks)
 
     def request(self, *, within_s: float = math.inf) -> None:
         """Look for tasks to offer in the next round, or within this time if the swarm is busy."""
@@ -113,6 +158,7 @@ class Offers:
         now = self._clock()
         for event in closed:
             self._fleet.offers.pop(event.task, None)
+            self._missed.discard(event.task)
             if event.move is Transition.GRANT and event.host != NO_HOST and event.worker is not None:
                 self._grant_times.append(now)
                 if (worker := self._fleet.get(event.worker)) is not None:
@@ -172,6 +218,15 @@ class Offers:
                 self._notify(worker, ())
             else:
                 self._send(worker, offers)
+        await self._plan_next_token()
+
+    async def _plan_next_token(self) -> None:
+        """Make more offers when a site gains a token. Its queue cannot signal that while it is open for a claim."""
+        if self._fleet.offers and not self.is_busy:
+            withheld = Counter(pending.offer.host for pending in self._fleet.offers.values())
+            now = self._ledger.now()
+            wait_s = await self._ledger.read(lambda reader: reader.find_spare_token_s(withheld, now), brief=True)
+            self._due_at = min(self._due_at, self._clock() + wait_s)
 
     async def _choose(self, workers: Sequence[Worker]) -> dict[WorkerRef, list[Offer]]:
         op = ChooseOffers(workers=tuple(map(_describe, workers)), offered=tuple(self._fleet.offers))
@@ -189,9 +244,10 @@ class Offers:
 
     def _send(self, worker: Worker, offers: Sequence[Offer]) -> None:
         self._recipients.add(worker)
+        expires_at = self._clock() + CLAIM_TIMEOUT_S + _compute_allowance_s(worker)
         direct = []
         for offer in offers:
-            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=self._clock() + CLAIM_TIMEOUT_S)
+            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=expires_at)
             if not self._announce(offer, worker):
                 direct.append(offer.id)
         if direct:
@@ -208,7 +264,7 @@ class Offers:
         return self.announcer.publish(offer)
 
     def _follow_up(self) -> None:
-        """Open each overdue offer to all workers. If nobody claims it then, forget it, so that it is made again."""
+        """Open each overdue offer to any worker that asks. If none does, forget it, so that it is made again."""
         now = self._clock()
         overdue: dict[Worker, list[TaskId]] = {}
         for task, pending in list(self._fleet.offers.items()):
@@ -218,9 +274,11 @@ class Offers:
                 del self._fleet.offers[task]
                 continue
             pending.is_open = True
-            pending.expires_at = now + CLAIM_TIMEOUT_S
-            if self.announcer is not None:
+            pending.expires_at = now + NOTICE_TIMEOUT_S + _compute_allowance_s(pending.worker)
+            if task in self._missed and self.announcer is not None:  # many workers may have vanished together
+                pending.expires_at = max(pending.expires_at, now + CLAIM_TIMEOUT_S)
                 self.announcer.publish(pending.offer)
+            self._missed.add(task)
             overdue.setdefault(pending.worker, []).append(task)
         for worker, tasks in overdue.items():
             self._count_turn(worker)  # otherwise, a worker that ignores offers would always be next
@@ -229,6 +287,11 @@ class Offers:
     def _count_turn(self, worker: Worker) -> None:
         worker.turn = max(worker.turn, self._highest_turn - MAX_MISSED_TURNS) + 1
         self._highest_turn = max(self._highest_turn, worker.turn)
+
+
+def _compute_allowance_s(worker: Worker) -> float:
+    """Return the further time that a distant worker needs: for a poll that is under way, and then for its claim."""
+    return 2 * min(worker.round_trip_s, MAX_ROUND_TRIP_S)
 
 
 def _describe(worker: Worker) -> IdleWorker:
