@@ -50,6 +50,7 @@ CID = "bafkrei" + "a" * 52
 OTHER_CID = "bafkrei" + "b" * 52
 #: For tests that turn a new ledger into an old one.
 UNDO_AFTER_0050 = (
+    *("DROP TABLE credits", "DROP TABLE hidden_names", "ALTER TABLE workers DROP COLUMN credit_name"),
     "DROP TABLE code_senders",
     "DROP TABLE job_bundles",
     *(f"ALTER TABLE jobs DROP COLUMN {name}" for name in ("is_drop_in", "seen_at", "interrupted_at", "awaited_bytes")),

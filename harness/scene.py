@@ -272,6 +272,9 @@ class RootApi:
         data = self.call("GET", "/v1/workers").ok()
         return list(data["items"] if isinstance(data, dict) else data)
 
+    def count_credit(self) -> int:
+        return sum(worker["credit"]["tasks"] for worker in self.workers())
+
     def tasks_of(self, job: str) -> Iterator[dict[str, Any]]:
         """Yield all tasks of a job."""
         cursor: str | None = None

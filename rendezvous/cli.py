@@ -622,13 +622,14 @@ def _import_commands() -> Iterable[click.Command]:
     from rendezvous.commands.channel import channel
     from rendezvous.commands.code import code
     from rendezvous.commands.contract import contract
+    from rendezvous.commands.credit import credit
     from rendezvous.commands.ledger import migrate
     from rendezvous.commands.money import deposit, wallet, withdraw
     from rendezvous.commands.recovery import recovery
     from rendezvous.commands.trust import trust
 
     payments = (wallet, deposit, withdraw, contract, channel)
-    return trust, code, *payments, migrate, recovery, *backup.COMMANDS, *operate.COMMANDS
+    return trust, code, credit, *payments, migrate, recovery, *backup.COMMANDS, *operate.COMMANDS
 
 
 cli.import_commands = _import_commands

@@ -170,6 +170,9 @@ class RootSettings:
         metavar="ADDRESS",
         many=True,
     )
+    public_status: bool = setting(
+        "let anyone see the swarm's progress and its contributors at /status", default=False, parse=switch
+    )
     ledger: str | None = setting(
         "database URL, such as postgresql://HOST/NAME; defaults to SQLite in the data directory",
         default=None,

@@ -258,6 +258,7 @@ async def build_server(
         metrics=metrics,
         readiness=readiness,
         trusted_proxies=settings.trusted_proxy,
+        has_public_status=settings.public_status,
         clock=time.monotonic,
         wall=ledger.now,
         is_stopping=stop.is_set,

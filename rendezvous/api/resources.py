@@ -32,6 +32,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.live_output import LiveBuffers
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
+from rendezvous.api.public_status.summary import PublicStatus
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.throughput import ThroughputMeter
 from rendezvous.fleet.registry import Fleet
@@ -62,6 +63,7 @@ log = structlog.get_logger()
 GAUGE_TTL_S: Final = 1.0
 #: Counted from the start of a report, which takes many minutes for a million results.
 REPORT_TTL_S: Final = 3600.0
+PUBLIC_STATUS_TTL_S: Final = 60.0
 
 
 class ChainSeen(Protocol):
@@ -131,6 +133,8 @@ class ApiServer:
         live_output: holds the output of running calls.
         space: keeps one job from filling the store.
         components: the topic, Kubo node and chain, for display.
+        has_public_status: whether anyone may read ``public_summary``.
+        public_summary: caches the swarm's progress and its contributors.
     """
 
     ledger: Ledger
@@ -200,6 +204,10 @@ class ApiServer:
         lambda self: SpaceGuard(self.ledger, self.store, self.cleanup.refused_at), takes_self=True
     )
     components: Components = attrs.field(factory=Components)
+    has_public_status: bool = False
+    public_summary: AsyncCache[PublicStatus] = attrs.Factory(
+        lambda self: AsyncCache(ttl_s=PUBLIC_STATUS_TTL_S, clock=self.clock), takes_self=True
+    )
 
     def for_worker(self, worker: WorkerRef | None) -> ApiServer:
         """Return the server that contacts sites on behalf of a worker."""

@@ -15,6 +15,7 @@ from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
+from rendezvous.api.public_status.endpoints import public_status, public_status_page
 from rendezvous.api.requester import (
     account,
     archive,
@@ -42,6 +43,7 @@ from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
 from rendezvous.api.worker import (
     cookies,
+    credit,
     diagnostics,
     earnings,
     enrol,
@@ -106,6 +108,8 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/healthz", status.healthz, limited=False),
     Route("GET", "/readyz", status.readyz, limited=False),
     Route("GET", "/openapi.json", openapi_json, media="application/json"),
+    Route("GET", "/status", public_status_page, media=_HTML),
+    Route("GET", "/status.json", public_status),
     Route("GET", "/docs", docs, media=_HTML),
     Route("GET", "/join", pages.join, media=_HTML),
     Route("GET", "/wheels/{wheel}", pages.download_wheel, media=pages.WHEEL_TYPE),
@@ -291,6 +295,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/robots/batch", robots.robots_batch, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/standing", diagnostics.standing, roles=_WORKER),
     Route("GET", "/v1/earnings", earnings.earnings, roles=_WORKER),
+    Route("POST", "/v1/credit", credit.update_credit, roles=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
     Route("GET", "/v1/workers", workers.workers, roles=_OWNER, item=workers.WorkerView, queries=_PAGED),

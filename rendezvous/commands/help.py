@@ -13,7 +13,7 @@ __all__ = ["COMMAND_SECTIONS", "OPTION_SECTIONS", "Command", "Group", "Sections"
 
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Setup and maintenance": ("run", "init", "backup", "restore", "recovery", "upgrade", "migrate", "gc"),
-    "Access control": ("invite", "trust", "keys", "code", "revoke", "admit"),
+    "Access control": ("invite", "trust", "keys", "code", "credit", "revoke", "admit"),
     "Monitoring": ("dashboard", "alerts", "history", "rules", "policy", "queue"),
     "Operator actions": ("pause", "resume", "quarantine", "unquarantine", "apart", "approve-version", "fail"),
     "Payments": ("wallet", "contract", "deposit", "withdraw", "channel"),
@@ -45,7 +45,18 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "allow_unresolved",
         "site_ca_file",
     ),
-    "API server": ("share", "bind", "public_url", "tls", "tls_cert", "tls_key", "trusted_proxy", "admission", "allow"),
+    "API server": (
+        "share",
+        "bind",
+        "public_url",
+        "tls",
+        "tls_cert",
+        "tls_key",
+        "trusted_proxy",
+        "admission",
+        "allow",
+        "public_status",
+    ),
     "Scheduling": (
         "mode",
         "host_rate",

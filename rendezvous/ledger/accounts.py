@@ -79,7 +79,8 @@ SAVE_STATUS: Final = Sql("""
 _status_columns: Final = attrgetter(*SAVE_STATUS.names[:-1])
 SAVE_SIGNING_KEY: Final = Sql("UPDATE workers SET signing_key = :key WHERE n = :n")
 CLEAR_STATUS: Final = Sql("""
-    UPDATE workers SET payout = NULL, boot = NULL, hello = NULL, stats = NULL, seen_at = NULL WHERE n = :n
+    UPDATE workers SET payout = NULL, boot = NULL, hello = NULL, stats = NULL, seen_at = NULL, credit_name = NULL
+    WHERE n = :n
 """)
 SAVE_ACCEPTANCE: Final = Sql("""
     UPDATE receipts SET acceptance = :acceptance

@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from rendezvous.ledger.credit import CreditReader
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.jobs.inputs import InputReader
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
@@ -45,6 +46,7 @@ class LedgerReader(
     ActivityReader,
     CallReader,
     CompletionReader,
+    CreditReader,
     DeletionReader,
     InputReader,
     WorkerReader,

@@ -53,6 +53,7 @@ from swarm.wire import (
     SigningKey,
     encode,
 )
+from swarm.wire.credit import CreditRequest, CreditView
 from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchResponse
 from swarm.wire.jobs import DeletedJobs, Reservation, ResultSize
 from swarm.wire.payments import EarningsView
@@ -370,6 +371,15 @@ class ApiClient(ApiMember):
             ApiUnreachable: The root did not respond.
         """
         return self._decode(await self._call("GET", "/v1/earnings"), EarningsView)
+
+    async def update_credit(self, name: str | None) -> CreditView:
+        """Set the name under which this worker is credited, and get its totals.
+
+        Raises:
+            ApiError: A root before 0.7.0 does not have this endpoint.
+            ApiUnreachable: The root did not respond.
+        """
+        return self._decode(await self._post("/v1/credit", encode(CreditRequest(name))), CreditView)
 
     async def publish_signing_key(self, key: SigningKey) -> None:
         """Ask the root to publish the public key that verifies this worker's requests to sites.

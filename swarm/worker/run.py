@@ -41,6 +41,7 @@ from swarm.protocol.signing import JoinLink
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.worker.copies import JobCopies
+from swarm.worker.credit import CreditWatch
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import Duty, apply_owner_limits
 from swarm.worker.execute import execute
@@ -502,6 +503,7 @@ class _Pipeline:
             self._stack.enter_context(serve_metrics(self._settings.metrics_bind, self._collect_stats, gossip_stats))
         if reporter is None:
             return
+        credit = CreditWatch(self._resources.api, self._settings.credit, self._counters)
         source = StatusSource(
             self._settings,
             self._resources,
@@ -514,7 +516,9 @@ class _Pipeline:
             cache=self._input_cache,
             cap=duty.cap,
             result_bytes=lambda: self.storage.total_bytes,
+            get_credit=lambda: credit.credit,
         )
+        self._nursery.start_soon(credit.run)
         reporter.read = source.read
         self._stack.callback(reporter.freeze)
         self._nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))

@@ -217,6 +217,12 @@ class WorkerSettings:
     name: str | None = setting(
         "name shown in the dashboard, worker lists and errors", default=None, parse=_name, unit="the host name"
     )
+    credit: str | None = setting(
+        "name under which the swarm's public status page lists this worker's tasks, with those of your other machines",
+        default=None,
+        parse=_name,
+        metavar="NAME",
+    )
     bandwidth_bytes_per_s: int | None = setting(
         "download rate limit for pages, inputs and packages, such as 500kB/s or 20Mbit/s",
         option="bandwidth",

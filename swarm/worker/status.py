@@ -13,6 +13,7 @@ import msgspec
 import trio
 
 from swarm import __version__
+from swarm.wire.credit import CreditView
 
 __all__: list[str] = []
 
@@ -69,6 +70,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         bytes_received: the bytes that all of its connections have received, or None for a worker before 0.5.0.
         bytes_sent: the bytes that they have sent.
         tasks_by_gossip: how many of ``tasks_received`` it claimed because of an announcement.
+        credit: the root's totals of its accepted tasks, or None if they are unknown.
     """
 
     state: State = "connecting"
@@ -104,6 +106,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     bytes_sent: int = 0
     tasks_received: int = 0
     tasks_by_gossip: int = 0
+    credit: CreditView | None = None
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""

@@ -25,6 +25,7 @@ from swarm.functions.children import Children
 from swarm.functions.presence import Presence
 from swarm.functions.watch import Process
 from swarm.net.proxy import list_proxy_variables
+from swarm.wire.credit import CreditView
 from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters
 from swarm.worker.inputs.cache import InputCache
@@ -66,6 +67,7 @@ class StatusSource:
     _cache: InputCache
     _cap: MonthlyCap | None
     _result_bytes: Callable[[], int]
+    _get_credit: Callable[[], CreditView | None] = lambda: None
     _summary: tuple[str, ...] = attrs.field(default=(), init=False)
     _earnings: EarningsView | None = attrs.field(default=None, init=False)
 
@@ -134,6 +136,7 @@ class StatusSource:
         return msgspec.structs.replace(
             status,
             version=__version__,
+            credit=self._get_credit(),
             jobs=() if children is None else tuple(self._list_jobs(children)),
             code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
             left_jobs=len(self._machine.hello.filter.left_jobs) if self._machine.hello.filter else 0,

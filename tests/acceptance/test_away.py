@@ -166,6 +166,7 @@ def test_killed_worker_resubmits_results_accepted_after_backup(scene: Scene) -> 
         swarm_root("resume", "--data", second.data)
 
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
+        assert second.api.count_credit() == PAGES
         assert sorted(path for path in site.paths if path != "/robots.txt") == sorted(f"/{n}" for n in range(PAGES))
 
 

@@ -47,3 +47,4 @@ def test_a_restored_swarm_has_its_results_and_its_workers(scene: Scene) -> None:
         alice.wait_listed()
         assert alice.address == address
         assert second.api.wait_done(second.api.submit([page(3)])["job"])["counts"] == {"completed": 1}
+        assert second.api.count_credit() == 3  # the later job's task was lost with the job

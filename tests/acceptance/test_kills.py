@@ -88,6 +88,7 @@ def test_tasks_complete_once_when_root_is_killed_at_random(scene: Scene) -> None
 
     total = 1 + submissions * TASKS_PER_SUBMISSION
     assert root.api.wait_done(job)["counts"] == {"completed": total}
+    assert root.api.count_credit() == total
     task_ids = [task["id"] for task in root.api.tasks_of(job)]
     assert len(set(task_ids)) == len(task_ids) == total
     for task in task_ids:

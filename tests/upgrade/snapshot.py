@@ -14,6 +14,7 @@ from sqlalchemy import text
 
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
+from swarm.model import Status
 from swarm.wire.tasks import DEFAULT_EXPIRY_S
 
 #: Fields that change when a task's retry becomes due.
@@ -73,8 +74,16 @@ def check(snapshot: Snapshot, location: str) -> None:
     try:
         _check_tasks(snapshot, reader)
         _check_sections(snapshot, reader)
+        _check_credit(reader)
     finally:
         engine.dispose()
+
+
+def _check_credit(reader: LedgerReader) -> None:
+    """Each completed task has been credited, whether or not it is archived."""
+    completed = reader.counts()[Status.COMPLETED]
+    (everyone,) = reader.list_contributors(since_day=0)
+    assert everyone.tasks == sum(reader.count_daily_tasks(since_day=0).values()) == completed > 0
 
 
 def _check_tasks(snapshot: Snapshot, reader: LedgerReader) -> None:

@@ -26,6 +26,7 @@ from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import Stats
 from swarm.wire import Page, Response
+from swarm.wire.credit import CreditView
 from swarm.wire.payments import EarningsView
 from swarm.wire.workers import FUNCTION_FAILS, Stall, TaskFilter
 
@@ -34,7 +35,7 @@ log = structlog.get_logger()
 _ID_SEPARATOR: Final = ":"
 _SHOWN_TO_REQUESTERS: Final = (
     *("id", "address", "instance", "name", "version", "status", "stall", "last_seen_s", "is_trusted", "is_blamed"),
-    *("refuted", "slots", "free", "active", "cores", "busy_cores", "active_calls", "memory_bytes"),
+    *("refuted", "slots", "free", "active", "cores", "busy_cores", "active_calls", "memory_bytes", "credit"),
 )
 
 
@@ -61,6 +62,8 @@ class _OwnerFields(Response, frozen=True, kw_only=True):
     memory_bytes: int | None = None
     #: True if it fails a function that other workers complete.
     is_blamed: bool = False
+    #: Its accepted tasks and their time, which the root has counted over all of its runs.
+    credit: CreditView | None = None
 
 
 class WorkerView(_OwnerFields, frozen=True):
@@ -174,6 +177,12 @@ async def add_earnings(server: ApiServer, views: Sequence[WorkerView], *, wait: 
     return [msgspec.structs.replace(item, earnings=earnings.get(item.payout)) for item in views]
 
 
+async def _add_credit(server: ApiServer, views: Sequence[WorkerView]) -> list[WorkerView]:
+    workers = [WorkerRef(item.address, item.instance) for item in views]
+    found = await server.ledger.read(lambda reader: reader.read_credits(workers))
+    return [msgspec.structs.replace(item, credit=found.get(ref)) for item, ref in zip(views, workers, strict=True)]
+
+
 async def read_worker_stats(server: ApiServer) -> tuple[dict[WorkerRef, int], dict[WorkerRef, SpotChecked]]:
     """Return each worker's number of active tasks and its spot check record."""
     now = server.ledger.now()
@@ -192,10 +201,11 @@ async def workers(server: ApiServer, call: Call) -> Page | Refusal:
     )
     remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
+    items = await _add_credit(server, remaining[:limit])
     if (requester := call.identity.owner_filter) is None:
-        items = await add_earnings(server, remaining[:limit])
+        items = await add_earnings(server, items)
     else:
-        items = [_redact(item, requester) for item in remaining[:limit]]
+        items = [_redact(item, requester) for item in items]
     return Page(items=tuple(items), next=remaining[limit - 1].id if len(remaining) > limit else None)
 
 
@@ -284,7 +294,8 @@ async def worker(server: ApiServer, call: Call) -> WorkerDetail | Refusal:
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
     cores = await read_cores(server)
-    (item,) = await add_earnings(server, [view(server, worker, len(leases), checked, cores=cores.get(ref))])
+    views = await _add_credit(server, [view(server, worker, len(leases), checked, cores=cores.get(ref))])
+    (item,) = await add_earnings(server, views)
     return copy_as(WorkerDetail, item, tasks=tuple(lease.task for lease in leases))
 
 

@@ -42,6 +42,8 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "archive": frozenset({_C.WRONG_STATUS}),
     "cancel_task": frozenset({_C.WRONG_STATUS}),
     "change": _SUBMISSION,
+    "public_status": frozenset({_C.NOT_FOUND}),
+    "public_status_page": frozenset({_C.NOT_FOUND}),
     "change_rules": frozenset({_C.BAD_URL}),
     "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE, _C.VERSION_UNSUPPORTED},
     "complete": _NOT_HELD

@@ -79,6 +79,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "robots_batch": {"origins": ["https://example.com", "https://example.org"]},
     "proxied_robots": {"origin": "https://example.com", "proxy": "http://proxy.example:3128"},
     "login_session": {"fence": 4711, "expired": 1},
+    "update_credit": {"name": "Ada's lab"},
     "save_cookies": {
         "fence": 1,
         "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],

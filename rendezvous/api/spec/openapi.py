@@ -28,10 +28,11 @@ TAGS: Final = (
     ("results", "Download result content by CID.", ("/v1/content",)),
     ("workers", "The worker protocol and worker management.",
      ("/v1/enrolments", "/v1/session", "/v1/peer", "/v1/turns", "/v1/blocks", "/v1/robots", "/v1/signing-key",
-      "/v1/workers")),
+      "/v1/credit", "/v1/workers")),
     ("rules", "Pauses, quarantines, version pins and other operator actions.", ("/v1/rules", "/v1/admin")),
     ("queue", "Inspect, export and import the task queue.", ("/v1/queue",)),
-    ("health", "Status, alerts and monitoring.", ("/v1/status", "/v1/alerts", "/metrics", "/healthz", "/readyz")),
+    ("health", "Status, alerts and monitoring.",
+     ("/status", "/v1/status", "/v1/alerts", "/metrics", "/healthz", "/readyz")),
     ("swarm", "Swarm discovery and API documentation.", ("/",)),
 )  # fmt: skip
 

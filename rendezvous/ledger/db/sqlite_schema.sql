@@ -192,6 +192,14 @@ CREATE TABLE crawls (
 	PRIMARY KEY (job)
 );
 CREATE INDEX crawls_looking_back ON crawls (job) WHERE asked_to IS NOT NULL;
+CREATE TABLE credits (
+	worker INTEGER NOT NULL,
+	day INTEGER NOT NULL,
+	tasks INTEGER NOT NULL,
+	time_s DOUBLE NOT NULL,
+	PRIMARY KEY (worker, day)
+)
+ WITHOUT ROWID;
 CREATE TABLE dedupes (
 	digest VARCHAR NOT NULL,
 	seq INTEGER NOT NULL,
@@ -308,6 +316,11 @@ CREATE TABLE held_payments (
 	payee VARCHAR NOT NULL,
 	result VARCHAR,
 	PRIMARY KEY (task, fence)
+)
+ WITHOUT ROWID;
+CREATE TABLE hidden_names (
+	name VARCHAR NOT NULL,
+	PRIMARY KEY (name)
 )
  WITHOUT ROWID;
 CREATE TABLE holdings (
@@ -897,6 +910,7 @@ CREATE TABLE workers (
 	prefix VARCHAR,
 	signing_key TEXT,
 	found_right INTEGER,
+	credit_name VARCHAR,
 	PRIMARY KEY (n)
 );
 CREATE UNIQUE INDEX workers_by_identity ON workers (address, instance);

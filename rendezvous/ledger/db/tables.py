@@ -764,8 +764,24 @@ workers = Table(
     Column("signing_key", Text),
     #: The number of consecutive spot checks passed.
     Column("found_right", Integer),
+    #: The name that its owner has given with ``--credit``.
+    Column("credit_name", String),
     Index("workers_by_identity", "address", "instance", unique=True),
 )
+
+#: The tasks that each worker has completed on each day since 1970 (``ledger.credit``).
+credit_totals = Table(
+    "credits",
+    metadata,
+    Column("worker", Number, primary_key=True),
+    Column("day", Integer, primary_key=True),
+    Column("tasks", Number, nullable=False),
+    Column("time_s", Double, nullable=False),
+    sqlite_with_rowid=False,
+)
+
+#: The names that the public page omits, in the form of ``str.casefold``.
+hidden_names = Table("hidden_names", metadata, Column("name", String, primary_key=True), sqlite_with_rowid=False)
 
 api_keys = Table(
     "api_keys",

@@ -26,7 +26,7 @@ from rendezvous.ledger.models.views import actor_name
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hooks import Money, PaidTransition
 from rendezvous.ledger.state.hosts import Hosts
-from rendezvous.ledger.state.job_queues import JobQueues
+from rendezvous.ledger.state.job_queues import DAY_S, JobQueues
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.rules import RuleCache
 from rendezvous.ledger.state.shared_rate_limit import Tokens
@@ -166,6 +166,11 @@ ADD_TO_DURATIONS: Final = Sql("""
     INSERT INTO durations (kind, bucket, samples) VALUES (:kind, :bucket, :samples)
     ON CONFLICT (kind, bucket) DO UPDATE SET samples = durations.samples + excluded.samples
 """)
+_ADD_TO_CREDIT: Final = Sql("""
+    INSERT INTO credits (worker, day, tasks, time_s) VALUES (:worker, :day, :tasks, :time_s)
+    ON CONFLICT (worker, day) DO UPDATE SET tasks = credits.tasks + excluded.tasks,
+        time_s = credits.time_s + excluded.time_s
+""")
 DURATIONS: Final = Sql("SELECT bucket, samples FROM durations WHERE kind = :kind")
 
 
@@ -248,6 +253,8 @@ class Transaction:
         self._status_deltas: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
         self._result_bytes: Final[defaultdict[tuple[int, Status], int]] = defaultdict(int)
         self._duration_samples: Final[defaultdict[tuple[str, int], int]] = defaultdict(int)
+        #: The durations of the tasks that each worker has completed.
+        self._credits: Final[defaultdict[int, list[float]]] = defaultdict(list)
 
     # ── tasks and workers ─────────────────────────────────────────────────────────────────────────────────────────
 
@@ -503,6 +510,11 @@ class Transaction:
         """Record the duration of a task."""
         self._duration_samples[kind, leases.bucket_of(duration_s)] += 1
 
+    def add_credit(self, worker: int, row: TaskRow) -> None:
+        """Count a task that a worker is completing. Its own measurement counts only up to the length of its lease."""
+        held_s = self.now - (row.granted_at or self.now)
+        self._credits[worker].append(max(0.0, min(row.ran_s or held_s, held_s)))
+
     def lease_s(self, kind: str) -> float:
         """Return the current lease duration for a task kind."""
         until, duration_s = self.fleet.leases_s.get(kind, (0.0, 0.0))
@@ -552,6 +564,9 @@ class Transaction:
                 ADD_TO_STATUS: [(status, delta) for status, delta in totals.items() if delta],
                 ADD_TO_DURATIONS: [
                     (kind, bucket, samples) for (kind, bucket), samples in self._duration_samples.items()
+                ],
+                _ADD_TO_CREDIT: [
+                    (worker, int(self.now // DAY_S), len(times), sum(times)) for worker, times in self._credits.items()
                 ],
                 ADD_TO_COUNTER: [(name, delta) for name, delta in self._counter_deltas.items() if delta],
             }

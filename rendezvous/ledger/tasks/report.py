@@ -339,6 +339,7 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     row.accepted = tx.now  # any spot check has already passed
     if item.manifest is not None:
         poll.manifests.append(_build_manifest_row(item))
+    tx.add_credit(worker.n, row)
     tx.transition(row, Transition.COMPLETE, Status.COMPLETED, Actor.ASSIGNEE)
     poll.earned = poll.earned or (row.on_channels and row.reward_wei != "0" and not row.is_unpaid)
     record_accepted_result(tx, worker)

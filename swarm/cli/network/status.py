@@ -17,7 +17,7 @@ from swarm.cli.output import format_time, number_of, print_json, print_json_line
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.calls import ANY_SENDER, describe_senders, list_functions
 from swarm.eth.amounts import format_eth
-from swarm.formatting.durations import age
+from swarm.formatting.durations import age, format_run_time
 from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
 from swarm.formatting.sizes import format_bytes
 from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
@@ -185,6 +185,7 @@ def _print_workers(views: Sequence[Mapping[str, Any]]) -> None:
         rows = [[*row, _format_cores(view), _format_functions(view)] for row, view in zip(rows, views, strict=True)]
     _add_senders(columns, rows, views)
     _add_memory(columns, rows, views)
+    _add_credit(columns, rows, views)
     print_table(columns, rows, empty="no workers yet", optional=_list_optional_columns(columns), cut=("name",))
 
 
@@ -219,6 +220,8 @@ def _list_optional_columns(columns: Sequence[str]) -> list[str]:
         optional = _OPTIONAL_COLUMNS_WITH_CORES
     elif "peers" in columns or "paid" in columns:
         optional = (*optional, *_OPTIONAL_IN_WIDE_TABLES)
+    if "accepted" in columns:
+        optional = ("done", *optional, "time")
     return [name for name in optional if name in columns]
 
 
@@ -228,6 +231,15 @@ def _add_memory(columns: list[str], rows: list[list[object]], views: Sequence[Ma
         columns.append("memory")
         for row, view in zip(rows, views, strict=True):
             row.append(format_bytes(view["memory_bytes"]) if view.get("memory_bytes") else None)
+
+
+def _add_credit(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
+    """Add the root's own totals. Unlike ``done``, they cover all of a worker's runs."""
+    totals = [view.get("credit") or {"tasks": 0, "time_s": 0} for view in views]
+    if any(credit["tasks"] for credit in totals):
+        columns += ["accepted", "time"]
+        for row, credit in zip(rows, totals, strict=True):
+            row += [credit["tasks"], format_run_time(credit["time_s"])]
 
 
 def _format_cores(worker: Mapping[str, Any]) -> str | None:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from swarm.eth.amounts import format_eth
 from swarm.formatting.counts import list_names, number_of
-from swarm.formatting.durations import age
+from swarm.formatting.durations import age, format_run_time
 from swarm.formatting.ids import shorten_id
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
@@ -45,6 +45,7 @@ SENTENCES: Final[Sentences] = {
     "channel_unwatched": "The payer's deposit cannot be checked at {node}: {reason}",
     "child_killed": "A function's process was killed, because {reason}",
     "closed_network": "The swarm's peer-to-peer network is private, so only HTTPS is used.",
+    "credit_unavailable": "--credit has no effect, because {reason}",
     "code_accepted": "Accepted the code of {function}() from {requester}.",
     "door_not_named": "The saved key is not valid for {url}, so the worker is enrolling there.",
     "door_unreachable": "The root at {url} is unreachable: {reason}",
@@ -138,6 +139,14 @@ def describe_arrivals(status: WorkerStatus) -> str | None:
     if direct := status.tasks_received - status.tasks_by_gossip:
         return f"{sentence}, and {direct:,} directly from the root."
     return f"{sentence}."
+
+
+def describe_credit(status: WorkerStatus) -> str | None:
+    if status.credit is None or not status.credit.tasks:
+        return None
+    tasks = number_of(status.credit.tasks, "accepted task", grouped=True)
+    credited = "" if status.credit.name is None else f" to {status.credit.name}"
+    return f"Credit{credited}, over all runs: {tasks} in {format_run_time(status.credit.time_s)}."
 
 
 def describe_connections(status: WorkerStatus) -> str | None:

@@ -79,6 +79,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
     "Worker": (
         "discover",
         "name",
+        "credit",
         "data",
         "concurrency",
         "host_concurrency",

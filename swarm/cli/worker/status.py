@@ -62,6 +62,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         CONNECTING,
         describe_arrivals,
         describe_connections,
+        describe_credit,
         describe_network,
         describe_out_of_reach,
         describe_peer_problem,
@@ -77,6 +78,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         yield "The worker is not running."
         if saved.summary and age_s is not None:
             yield f"Its last run ended {age(age_s)} ago."
+            yield describe_credit(saved)
             yield format_status_line(saved)
     elif age_s is None:
         yield "The worker is running, but has saved no status. Its disk may be full, or it may be an older version."
@@ -85,7 +87,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
             yield f"This status is {age(age_s)} old. The worker may be suspended, or its disk may be full."
         yield from describe_summary(saved) or [CONNECTING]
         yield from (describe_network(saved), describe_connections(saved), describe_out_of_reach(saved))
-        yield describe_arrivals(saved)
+        yield from (describe_arrivals(saved), describe_credit(saved))
         yield from (describe_peer_problem(saved), describe_sites(saved), describe_reason(saved))
         yield from describe_usage(saved)
         if saved.summary:

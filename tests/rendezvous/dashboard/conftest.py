@@ -84,10 +84,8 @@ class Root:
 
 @pytest.fixture(scope="module")
 def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
-    with (
-        start_blocking_portal() as portal,
-        portal.wrap_async_context_manager(running_api(tmp_path_factory.mktemp("root"), name="pages")) as stage,
-    ):
+    api = running_api(tmp_path_factory.mktemp("root"), name="pages", public_status=True)
+    with start_blocking_portal() as portal, portal.wrap_async_context_manager(api) as stage:
         yield Root(stage, portal)
 
 

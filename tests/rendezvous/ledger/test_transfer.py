@@ -38,6 +38,7 @@ OTHER_TABLES = {
     """,
     "workers and their unfinished attempts": """
         workers holdings records refutations first_results comparisons contexts egress statements reservations
+        credits hidden_names
     """,
     "rights, which each operator grants": """
         requesters storage_limits code_senders allowances approvals api_keys revocations invites invited

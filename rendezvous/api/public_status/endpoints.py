@@ -1,0 +1,50 @@
+"""``GET /status`` and ``GET /status.json``. All requests share one summary, so they add no query."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from aiohttp import web
+
+from rendezvous.api import pages
+from rendezvous.api.http.request import Call, CustomResponse
+from rendezvous.api.operator.workers import sync_remote_workers
+from rendezvous.api.public_status.page import render_page
+from rendezvous.api.public_status.summary import PublicStatus, read_summary
+from rendezvous.api.resources import PUBLIC_STATUS_TTL_S, ApiServer
+from swarm.model import Refusal, RefusalCode
+from swarm.protocol.signing import JoinLink, format_join_link
+
+__all__: list[str] = []
+
+_HEADERS: Final = {"Cache-Control": f"public, max-age={PUBLIC_STATUS_TTL_S:.0f}"}
+_NOT_PUBLIC: Final = Refusal(RefusalCode.NOT_FOUND, "this root was started without --public-status")
+
+
+async def public_status_page(server: ApiServer, call: Call) -> web.Response | Refusal:
+    """Show the swarm's progress and its contributors, if the root runs with ``--public-status``."""
+    if not server.has_public_status:
+        return _NOT_PUBLIC
+    charter = server.publisher.charter
+    link = format_join_link(JoinLink(url=".", key_id=charter.key_id, self_certified=charter.self_certified))
+    text = render_page(await _get_summary(server), link)
+    return web.Response(text=text, content_type="text/html", headers=pages.HEADERS | _HEADERS)
+
+
+async def public_status(server: ApiServer, call: Call) -> CustomResponse[PublicStatus] | Refusal:
+    """Get the swarm's progress and its contributors, if the root runs with ``--public-status``."""
+    if not server.has_public_status:
+        return _NOT_PUBLIC
+    return CustomResponse(value=await _get_summary(server), headers=_HEADERS | {"Access-Control-Allow-Origin": "*"})
+
+
+async def _get_summary(server: ApiServer) -> PublicStatus:
+    async def read() -> PublicStatus:
+        await sync_remote_workers(server)
+        is_open = server.publisher.charter.admission == "open"
+        return await server.ledger.read(
+            partial(read_summary, now=server.wall(), workers_online=server.fleet.live_count(), is_open=is_open)
+        )
+
+    return await server.public_summary.get(None, read)
