@@ -205,7 +205,7 @@ class ApiServer:
     )
     components: Components = attrs.field(factory=Components)
     has_public_status: bool = False
-    public_summary: AsyncCache[PublicStatus] = attrs.Factory(
+    public_summary: AsyncCache[PublicStatus | Refusal] = attrs.Factory(
         lambda self: AsyncCache(ttl_s=PUBLIC_STATUS_TTL_S, clock=self.clock), takes_self=True
     )
 

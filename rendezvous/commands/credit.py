@@ -27,7 +27,7 @@ def list_names(settings: RootSettings) -> None:
     """List each name with its accepted tasks, and say whether it is hidden."""
     find_data_directory(settings)
     contributors, hidden = read_ledger(
-        settings, lambda reader: (reader.list_contributors(since_day=0), reader.list_hidden_names())
+        settings, lambda reader: (reader.list_contributors(), reader.list_hidden_names())
     )
     tasks = {one.name: one.tasks for one in contributors if one.name is not None}
     unused = hidden - {name.casefold() for name in tasks}
@@ -43,6 +43,9 @@ def hide_name(settings: RootSettings, name: str, why: str) -> None:
     """Hide a name in any letter case. Its tasks then count among the others."""
     _set_hidden(settings, name, why, is_hidden=True)
     print_text(f"the name {name} is hidden")
+    contributors = read_ledger(settings, lambda reader: reader.list_contributors())
+    if not any((one.name or "").casefold() == name.casefold() for one in contributors):
+        print_text("no contributor has this name yet; see swarm-root credit list", err=True)
 
 
 @credit.command(name="show", examples=[("show a hidden name again", 'swarm-root credit show "Ada\'s lab"')])

@@ -64,31 +64,36 @@ class CreditReader(Reader):
     """The credit queries of the ledger reader. A day is counted from 1970, in UTC."""
 
     def read_credits(self, workers: Sequence[WorkerRef]) -> dict[WorkerRef, CreditView]:
-        """Return the credit of some workers, and of any others with the same addresses."""
+        """Return the credit of those of some workers that the ledger knows."""
         sql = """
             SELECT address, instance, credit_name, coalesce(sum(tasks), 0) AS tasks, coalesce(sum(time_s), 0) AS time_s
             FROM workers LEFT JOIN credits ON credits.worker = workers.n
-            WHERE address IN (SELECT value FROM json_each(:addresses)) GROUP BY address, instance, credit_name
+            WHERE address IN (SELECT value FROM json_each(:addresses))
+                AND instance IN (SELECT value FROM json_each(:instances))
+            GROUP BY address, instance, credit_name
         """
-        rows = self._database.rows(sql, addresses=[worker.address for worker in workers]) if workers else ()
+        if not workers:
+            return {}
+        addresses = list({worker.address for worker in workers})
+        rows = self._database.rows(sql, addresses=addresses, instances=[worker.instance for worker in workers])
         return {
             WorkerRef(row.address, row.instance): CreditView(int(row.tasks), round(row.time_s, 3), row.credit_name)
             for row in rows
         }
 
-    def list_contributors(self, *, since_day: int) -> list[Contributor]:
+    def list_contributors(self, recent_days: range = range(0)) -> list[Contributor]:
         """Return the totals for each name that has any, the largest first."""
         sql = """
             SELECT credit_name, count(*) AS workers, sum(tasks) AS tasks, sum(time_s) AS time_s, sum(recent) AS recent
             FROM (
                 SELECT worker, sum(tasks) AS tasks, sum(time_s) AS time_s,
-                    sum(CASE WHEN day >= :day THEN tasks ELSE 0 END) AS recent
+                    sum(CASE WHEN day >= :start AND day < :stop THEN tasks ELSE 0 END) AS recent
                 FROM credits GROUP BY worker) totals
             JOIN workers ON workers.n = totals.worker GROUP BY credit_name ORDER BY 3 DESC, 1
         """
         return [
             Contributor(row.credit_name, row.workers, int(row.tasks), row.time_s, int(row.recent))
-            for row in self._database.rows(sql, day=since_day)
+            for row in self._database.rows(sql, start=recent_days.start, stop=recent_days.stop)
         ]
 
     def count_daily_tasks(self, *, since_day: int) -> dict[int, int]:

@@ -20,6 +20,7 @@ log = structlog.get_logger()
 
 #: The time between two requests while results arrive. A root may have thousands of workers.
 INTERVAL_S: Final = 30.0
+_LASTING: Final = (RefusalCode.BAD_REQUEST, RefusalCode.FORBIDDEN, RefusalCode.NOT_FOUND)
 
 
 class CreditWatch:
@@ -27,28 +28,41 @@ class CreditWatch:
 
     def __init__(self, api: ApiClient, name: str | None, counters: Counters) -> None:
         self.credit: CreditView | None = None
+        self._is_refused = False
         self._api: Final = api
         self._name: Final = name
         self._counters: Final = counters
 
     async def run(self) -> None:
-        """Ask at the start, after new results, and once more for those that were still on their way."""
-        counted = None
+        """Ask in each new session, after new results, and once more for those that were still on their way."""
+        asked_for = None
         while True:
-            tasks_done = self._counters.tasks_done
-            if tasks_done == counted or not self._api.connected:
+            state = self._get_state()
+            if state == asked_for or not self._api.connected:
                 await trio.sleep(REFRESH_INTERVAL_S)
                 continue
-            try:
-                self.credit = await self._api.update_credit(self._name)
-                if tasks_done:
-                    await trio.sleep(INTERVAL_S)
-                    if tasks_done == self._counters.tasks_done:
-                        self.credit = await self._api.update_credit(self._name)
-                counted = tasks_done
-            except SwarmError as exc:
-                if isinstance(exc, ApiError) and exc.code == RefusalCode.NOT_FOUND:
-                    break
+            is_answered = await self._ask()
+            if self._counters.tasks_done or not is_answered:
                 await trio.sleep(INTERVAL_S)
-        if self._name is not None:
-            log.warning("credit_unavailable", reason="the root is older than 0.7.0")
+                is_answered = state == self._get_state() and await self._ask()
+            if is_answered:
+                asked_for = state
+
+    def _get_state(self) -> tuple[int, int]:
+        """Return a value that changes when the totals may have. After a new session, the root may be another one."""
+        return self._api.sessions, 0 if self._is_refused else self._counters.tasks_done
+
+    async def _ask(self) -> bool:
+        """Return whether the root has answered, even with a refusal."""
+        try:
+            self.credit = await self._api.update_credit(self._name)
+        except SwarmError as exc:
+            if not isinstance(exc, ApiError) or exc.code not in _LASTING:
+                return False
+            if self._name is not None and not self._is_refused:
+                reason = "the root is older than 0.7.0" if exc.code == RefusalCode.NOT_FOUND else str(exc)
+                log.warning("credit_unavailable", reason=reason)
+            self._is_refused = True
+        else:
+            self._is_refused = False
+        return True

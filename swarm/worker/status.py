@@ -128,6 +128,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             tasks_running=0,
             left_jobs=0,
             memory_bytes=None,
+            credit=None,  # it may lack the last results
         )
 
 

@@ -82,7 +82,7 @@ def check(snapshot: Snapshot, location: str) -> None:
 def _check_credit(reader: LedgerReader) -> None:
     """Each completed task has been credited, whether or not it is archived."""
     completed = reader.counts()[Status.COMPLETED]
-    (everyone,) = reader.list_contributors(since_day=0)
+    (everyone,) = reader.list_contributors()
     assert everyone.tasks == sum(reader.count_daily_tasks(since_day=0).values()) == completed > 0
 
 

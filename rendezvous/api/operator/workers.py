@@ -35,7 +35,7 @@ log = structlog.get_logger()
 _ID_SEPARATOR: Final = ":"
 _SHOWN_TO_REQUESTERS: Final = (
     *("id", "address", "instance", "name", "version", "status", "stall", "last_seen_s", "is_trusted", "is_blamed"),
-    *("refuted", "slots", "free", "active", "cores", "busy_cores", "active_calls", "memory_bytes", "credit"),
+    *("refuted", "slots", "free", "active", "cores", "busy_cores", "active_calls", "memory_bytes"),
 )
 
 
@@ -218,6 +218,7 @@ def _redact(item: WorkerView, requester: str) -> WorkerView:
         kinds={kind: version for kind, version in item.kinds.items() if kind != CODE_KIND or accepts_code},
         labels=(SENDER_LABEL_PREFIX + requester,) if accepts_code else (),
         stats=Stats(tasks_done=item.stats.tasks_done, tasks_failed=item.stats.tasks_failed),
+        credit=item.credit and msgspec.structs.replace(item.credit, name=None),  # it may be a pseudonym
     )
 
 

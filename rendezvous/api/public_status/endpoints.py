@@ -13,6 +13,7 @@ from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.public_status.page import render_page
 from rendezvous.api.public_status.summary import PublicStatus, read_summary
 from rendezvous.api.resources import PUBLIC_STATUS_TTL_S, ApiServer
+from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.signing import JoinLink, format_join_link
 
@@ -24,27 +25,34 @@ _NOT_PUBLIC: Final = Refusal(RefusalCode.NOT_FOUND, "this root was started witho
 
 async def public_status_page(server: ApiServer, call: Call) -> web.Response | Refusal:
     """Show the swarm's progress and its contributors, if the root runs with ``--public-status``."""
-    if not server.has_public_status:
-        return _NOT_PUBLIC
+    summary = await _get_summary(server)
+    if isinstance(summary, Refusal):
+        return summary
     charter = server.publisher.charter
     link = format_join_link(JoinLink(url=".", key_id=charter.key_id, self_certified=charter.self_certified))
-    text = render_page(await _get_summary(server), link)
-    return web.Response(text=text, content_type="text/html", headers=pages.HEADERS | _HEADERS)
+    return web.Response(text=render_page(summary, link), content_type="text/html", headers=pages.HEADERS | _HEADERS)
 
 
 async def public_status(server: ApiServer, call: Call) -> CustomResponse[PublicStatus] | Refusal:
     """Get the swarm's progress and its contributors, if the root runs with ``--public-status``."""
+    summary = await _get_summary(server)
+    if isinstance(summary, Refusal):
+        return summary
+    return CustomResponse(value=summary, headers=_HEADERS | {"Access-Control-Allow-Origin": "*"})
+
+
+async def _get_summary(server: ApiServer) -> PublicStatus | Refusal:
     if not server.has_public_status:
         return _NOT_PUBLIC
-    return CustomResponse(value=await _get_summary(server), headers=_HEADERS | {"Access-Control-Allow-Origin": "*"})
+    return await server.public_summary.get(None, partial(_read_summary, server))
 
 
-async def _get_summary(server: ApiServer) -> PublicStatus:
-    async def read() -> PublicStatus:
-        await sync_remote_workers(server)
-        is_open = server.publisher.charter.admission == "open"
-        return await server.ledger.read(
-            partial(read_summary, now=server.wall(), workers_online=server.fleet.live_count(), is_open=is_open)
-        )
-
-    return await server.public_summary.get(None, read)
+async def _read_summary(server: ApiServer) -> PublicStatus | Refusal:
+    """Read the ledger. A failure is cached too, and its message must not name the ledger."""
+    await sync_remote_workers(server)
+    is_open = server.publisher.charter.admission == "open"
+    read = partial(read_summary, now=server.wall(), workers_online=server.fleet.live_count(), is_open=is_open)
+    try:
+        return await server.ledger.read(read)
+    except LedgerUnavailable:
+        return Refusal(RefusalCode.LEDGER_UNAVAILABLE, "the status is not available", PUBLIC_STATUS_TTL_S)

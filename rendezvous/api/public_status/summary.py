@@ -53,7 +53,7 @@ class PublicStatus(Response, frozen=True):
 def read_summary(reader: LedgerReader, *, now: float, workers_online: int, is_open: bool) -> PublicStatus:
     today = int(now // DAY_S)
     days = range(today - RECENT_DAYS + 1, today + 1)
-    contributors = reader.list_contributors(since_day=days[0])
+    contributors = reader.list_contributors(days)
     daily = reader.count_daily_tasks(since_day=days[0])
     counts = reader.counts()
     total = _add_up(contributors)

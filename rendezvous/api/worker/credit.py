@@ -17,8 +17,11 @@ async def update_credit(server: ApiServer, call: Posted[CreditRequest]) -> Credi
     """Set the name under which your worker is credited, and get the totals of its accepted tasks."""
     if (worker := call.identity.worker) is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
+    name = call.body.name
+    if name is not None and (not name.isprintable() or name != name.strip()):  # an operator could not type it
+        return Refusal(RefusalCode.BAD_REQUEST, "the name must be printable, without spaces at its ends")
     found = await server.ledger.read(lambda reader: reader.read_credits([worker]))
     credit = found.get(worker, CreditView(tasks=0, time_s=0.0))
-    if credit.name != call.body.name:
-        await server.ledger.call(SetCreditName(worker=worker, name=call.body.name))
-    return msgspec.structs.replace(credit, name=call.body.name)
+    if credit.name != name:
+        await server.ledger.call(SetCreditName(worker=worker, name=name))
+    return msgspec.structs.replace(credit, name=name)

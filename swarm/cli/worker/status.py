@@ -78,7 +78,6 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         yield "The worker is not running."
         if saved.summary and age_s is not None:
             yield f"Its last run ended {age(age_s)} ago."
-            yield describe_credit(saved)
             yield format_status_line(saved)
     elif age_s is None:
         yield "The worker is running, but has saved no status. Its disk may be full, or it may be an older version."

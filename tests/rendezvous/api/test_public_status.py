@@ -54,7 +54,10 @@ async def test_the_status_names_only_those_who_ask_for_it(tmp_path):
         for worker in (alice, alice, bob):
             await complete_task(api, worker)
         assert (await alice.post("/v1/credit", {"name": "<b>Ada</b>"})).data["tasks"] == 2
-        assert (await bob.post("/v1/credit", {"name": "two\nlines"})).status == 400
+        for name in ("two\nlines", "Buy\u200bPills", " "):
+            assert (await bob.post("/v1/credit", {"name": name})).status == 400
+        listed = (await (await api.requester("carol")).get("/v1/workers")).data["items"]
+        assert sorted((one["credit"]["tasks"], one["credit"].get("name")) for one in listed) == [(1, None), (2, None)]
 
         status = (await api.anyone.get("/status.json")).data
         page = await read_page(api)

@@ -18,7 +18,7 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
         asked_at.append(trio.current_time())
         return CreditView(tasks=int(trio.current_time() > 20), time_s=0, name=name)
 
-    watch = CreditWatch(SimpleNamespace(connected=True, update_credit=update_credit), "Ada", counters)
+    watch = CreditWatch(SimpleNamespace(connected=True, sessions=1, update_credit=update_credit), "Ada", counters)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         await trio.sleep(10)
@@ -30,12 +30,21 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
     assert asked_at[-1] < 120
 
 
-async def test_an_older_root_is_named_once(autojump_clock):
-    async def update_credit(_name):
-        raise ApiError("not_found", "no such route", status=404)
+async def test_an_older_root_is_named_once_and_asked_again_after_its_upgrade(autojump_clock):
+    async def update_credit(name):
+        if api.sessions == 1:
+            raise ApiError("not_found", "no such route", status=404)
+        return CreditView(tasks=0, time_s=0, name=name)
 
-    api = SimpleNamespace(connected=True, update_credit=update_credit)
-    with capture_logs() as logs, trio.fail_after(3600):
-        await CreditWatch(api, "Ada", SimpleNamespace(tasks_done=0)).run()
+    api = SimpleNamespace(connected=True, sessions=1, update_credit=update_credit)
+    watch = CreditWatch(api, "Ada", SimpleNamespace(tasks_done=1))
+    with capture_logs() as logs:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch.run)
+            await trio.sleep(600)
+            api.sessions = 2
+            await trio.sleep(5)
+            nursery.cancel_scope.cancel()
 
     assert [entry["event"] for entry in logs] == ["credit_unavailable"]
+    assert watch.credit.name == "Ada"
