@@ -32,7 +32,7 @@ from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.live_output import LiveBuffers
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
-from rendezvous.api.public_status.summary import PublicStatus
+from rendezvous.api.public_summary import PublicStatus
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.throughput import ThroughputMeter
 from rendezvous.fleet.registry import Fleet

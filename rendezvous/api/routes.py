@@ -15,7 +15,7 @@ from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
-from rendezvous.api.public_status.endpoints import public_status, public_status_page
+from rendezvous.api.public_status import public_status, public_status_page
 from rendezvous.api.requester import (
     account,
     archive,

@@ -64,4 +64,4 @@ def _set_hidden(settings: RootSettings, name: str, why: str, *, is_hidden: bool)
     from rendezvous.wiring import OPERATOR
 
     find_data_directory(settings)
-    return apply(settings, HideName(name=name, is_hidden=is_hidden, who=OPERATOR, why=why))
+    return bool(apply(settings, HideName(name=name, is_hidden=is_hidden, who=OPERATOR, why=why)))

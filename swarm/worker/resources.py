@@ -19,6 +19,7 @@ from swarm.protocol.poll import CancelPush, Grant, GrantPush, PausePush, WakeUpP
 from swarm.storage.blocks import BlockStore
 from swarm.web.guard import Guard
 from swarm.wire import Announcement, Settings
+from swarm.wire.credit import CreditView
 from swarm.wire.jobs import DeletedJobs
 from swarm.wire.payments import EarningsView
 from swarm.worker.code.relay import OutputApi
@@ -76,6 +77,7 @@ class Resources:
         send_statement: reports earlier work to a restored root.
         foreign_url: returns a root URL at which another swarm now responds.
         fetch_earnings: asks the root for the worker's rewards.
+        update_credit: gives the root the name of ``--credit``, and asks for the worker's totals.
         is_paused: returns whether the owner has paused the worker.
         reserve_space: asks the root whether it has room for a result.
         list_deleted_jobs: asks the root for the jobs that were deleted since a cursor.
@@ -103,6 +105,7 @@ class Resources:
     send_statement: SendStatement | None = None
     foreign_url: Callable[[], str | None] = lambda: None
     fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None
+    update_credit: Callable[[str | None], Awaitable[CreditView]] | None = None
     is_paused: Callable[[], bool] | None = None
     reserve_space: Callable[[str, int], Awaitable[bool | None]] | None = None
     list_deleted_jobs: Callable[[int], Awaitable[DeletedJobs]] | None = None

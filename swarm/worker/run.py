@@ -189,6 +189,7 @@ async def run(
             send_statement=api.send_statement,
             foreign_url=lambda: api.foreign_url,
             fetch_earnings=api.fetch_earnings,
+            update_credit=api.update_credit,
             reserve_space=api.reserve_space,
             list_deleted_jobs=api.list_deleted_jobs,
             get_session=api.get_login_session,
@@ -503,7 +504,7 @@ class _Pipeline:
             self._stack.enter_context(serve_metrics(self._settings.metrics_bind, self._collect_stats, gossip_stats))
         if reporter is None:
             return
-        credit = CreditWatch(self._resources.api, self._settings.credit, self._counters)
+        credit = CreditWatch(self._resources, self._settings.credit, self._counters)
         source = StatusSource(
             self._settings,
             self._resources,

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from harness.ledger import ALICE, BOB, CAROL, DAVE, FAST, NOOP, START, World, new_task
-from rendezvous.api.public_status.summary import read_summary
+from rendezvous.api.public_summary import read_summary
 from rendezvous.ledger.credit import HideName, SetCreditName
 from rendezvous.ledger.jobs.deletion import DeleteJob
 from rendezvous.ledger.models.ops import ProcessPoll, RemoveWorker

@@ -10,8 +10,8 @@ from aiohttp import web
 from rendezvous.api import pages
 from rendezvous.api.http.request import Call, CustomResponse
 from rendezvous.api.operator.workers import sync_remote_workers
-from rendezvous.api.public_status.page import render_page
-from rendezvous.api.public_status.summary import PublicStatus, read_summary
+from rendezvous.api.public_page import render_page
+from rendezvous.api.public_summary import PublicStatus, read_summary
 from rendezvous.api.resources import PUBLIC_STATUS_TTL_S, ApiServer
 from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal, RefusalCode

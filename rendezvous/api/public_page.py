@@ -6,7 +6,7 @@ import html
 from collections.abc import Sequence
 from typing import Final
 
-from rendezvous.api.public_status.summary import RECENT_DAYS, ContributorView, DailyTasks, PublicStatus
+from rendezvous.api.public_summary import RECENT_DAYS, ContributorView, DailyTasks, PublicStatus
 from rendezvous.api.spec.docs_page import page
 from swarm.formatting.durations import format_run_time, format_time
 

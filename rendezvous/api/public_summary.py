@@ -1,4 +1,4 @@
-"""The public figures of a swarm."""
+"""The figures that ``--public-status`` lets anyone read. They have no address, host name, job or URL."""
 
 from __future__ import annotations
 
