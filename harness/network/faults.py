@@ -8,14 +8,15 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import heapq
 import ipaddress
+import itertools
 import os
 import random
 import select
 import struct
 import threading
 import time
-from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -47,6 +48,7 @@ class Network:
     Attributes:
         loss: The probability that a packet is dropped.
         delay_s: The one-way latency.
+        distances_s: The further one-way latency of some hosts.
         passed: The number of packets delivered.
         lost: The number of packets dropped, including those dropped by partitions.
     """
@@ -54,6 +56,7 @@ class Network:
     def __init__(self, seed: int) -> None:
         self.loss = 0.0
         self.delay_s = 0.0
+        self.distances_s: dict[Host, float] = {}
         self.passed = self.lost = 0
         self._rng = random.Random(seed)
         self._hosts: dict[int, Host] = {}
@@ -88,7 +91,8 @@ class Network:
         self._isolated = frozenset()
 
     def _switch(self) -> None:
-        in_flight: deque[tuple[float, Host, bytes]] = deque()
+        in_flight: list[tuple[float, int, Host, bytes]] = []
+        numbers = itertools.count()
         while True:
             wait_s = max(0.0, in_flight[0][0] - time.monotonic()) if in_flight else -1
             for file, _ in self._poll.poll(wait_s):
@@ -96,10 +100,12 @@ class Network:
                     return
                 with contextlib.suppress(OSError):
                     packet = os.read(file, _MAX_PACKET_BYTES)
-                    due_at = time.monotonic() + self.delay_s
-                    in_flight.extend((due_at, host, packet) for host in self._targets(self._hosts[file], packet))
+                    source = self._hosts[file]
+                    due_at = time.monotonic() + self.delay_s + self.distances_s.get(source, 0)
+                    for host in self._targets(source, packet):
+                        heapq.heappush(in_flight, (due_at + self.distances_s.get(host, 0), next(numbers), host, packet))
             while in_flight and in_flight[0][0] <= time.monotonic():
-                _, host, packet = in_flight.popleft()
+                _, _, host, packet = heapq.heappop(in_flight)
                 with contextlib.suppress(OSError):  # a full queue drops the packet, as in a real network
                     os.write(host.tun, packet)
                     self.passed += 1
