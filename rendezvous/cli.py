@@ -15,7 +15,7 @@ import shlex
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -221,6 +221,7 @@ def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     import msgspec
 
+    from rendezvous.api.installer.scripts import describe_lines
     from rendezvous.api.tls import find_certificate_key
     from rendezvous.commands.last_start import save_options
     from rendezvous.root import serve
@@ -247,10 +248,11 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
         save_options(settings.data, click.get_current_context().params, os.environ)
         login = _create_profile(info, os.environ, key_id=find_certificate_key(find_data_directory(settings)))
         link_hint = _suggest_sharing(settings, info)
+        lines = describe_lines(info.join_link) if link_hint is None else []
         if display is None:
-            _print_ready(settings, info, link_hint=link_hint, login_note=login)
+            _print_ready(settings, info, link_hint=link_hint, login_note=login, install_lines=lines)
         else:
-            display.show_ready(info, link_hint=link_hint, login_note=login)
+            display.show_ready(info, link_hint=link_hint, login_note=login, install_lines=lines)
         if settings.ready_file is not None:
             write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
         notify_ready()
@@ -271,7 +273,9 @@ def _suggest_sharing(settings: RootSettings, info: Ready) -> str | None:
     return "add --share to let other machines join" if is_this_machine(urlsplit(info.door).hostname or "") else None
 
 
-def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
+def _print_ready(
+    settings: RootSettings, info: Ready, *, link_hint: str | None, login_note: str | None, install_lines: Sequence[str]
+) -> None:
     """Print the start-up summary to a pipe or a file."""
     print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
     for label, description in info.components.describe():
@@ -279,6 +283,8 @@ def _print_ready(settings: RootSettings, info: Ready, *, link_hint: str | None, 
     print_text("for a login link to its dashboard, run: swarm-root dashboard")
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
     print_text(f"to also run the code that programs send: swarm-worker '{info.join_link}' --accept-code")
+    for line in install_lines:
+        print_text(line)
     if link_hint is not None and settings.lacks_public_url:
         _warn_local_link(link_hint)
     elif link_hint is not None:
@@ -356,9 +362,11 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
 def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, trusted: bool = False) -> None:
     """Create a join link for workers.
 
-    This works whether or not the root is running.
+    This works whether or not the root is running. Only the link goes to stdout. The lines that install a worker on
+    another machine go to stderr.
     """
     from rendezvous.api.http.auth import new_invite
+    from rendezvous.api.installer.scripts import describe_lines
     from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.trust import format_invite_id
     from rendezvous.wiring import new_trusted_invite
@@ -382,7 +390,9 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     click.echo(format_join_link(link))
     if trusted:
         print_text(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)
-    if url is None and is_this_machine(urlsplit(root_url).hostname or ""):
+    if not is_this_machine(urlsplit(root_url).hostname or ""):
+        print_text("\n".join(describe_lines(format_join_link(link))), err=True)
+    elif url is None:
         _warn_local_link("run the root with --share or --public-url, or pass --url")
 
 

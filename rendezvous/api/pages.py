@@ -10,11 +10,13 @@ from aiohttp import web
 
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.http.request import Call, CustomResponse, Empty, Posted
+from rendezvous.api.installer.scripts import build_line
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import page
 from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.errors import MalformedInput, UntrustedSettings
 from swarm.formatting import shell
+from swarm.installer.line import Shell
 from swarm.model import Refusal, RefusalCode
 from swarm.process.extras import format_uv_install
 from swarm.protocol.signing import verify_settings
@@ -51,26 +53,36 @@ async def render_join_steps(charter: RootIdentity, link: str | None) -> str:
     """Return the HTML of the commands that start a worker. Without a link, ``copy.js`` fills in the page's URL."""
     install = _format_install_command(charter, await asyncio.to_thread(load_wheel))
     worker = f"swarm-worker {shell.quote(link)}" if link else "swarm-worker 'LINK'"
-    return f"""<ol class='steps' data-root='{html.escape(charter.root_urls[0])}'>
-<li>On the worker's machine (Linux or macOS), install
-<a href='https://docs.astral.sh/uv/getting-started/installation/'>uv</a>.</li>
-<li>Install Task swarm. This is the root's own copy, so continue only if you trust its operator.
-uv checks the download against the digest in the command.
+    url = charter.root_urls[0]
+    lines = {kind: await asyncio.to_thread(build_line, kind, url, link or "LINK") for kind in Shell}
+    return f"""<ul class='steps' data-root='{html.escape(url)}'>
+<li><b>{Shell.SH.systems}.</b> This line installs and starts a worker. It needs no Python and no root privileges.
+{_render_command("line-sh", lines[Shell.SH])}</li>
+<li><b>{Shell.POWERSHELL.systems}.</b>
+{_render_command("line-ps1", lines[Shell.POWERSHELL])}</li>
+<li><b>Trust.</b> It installs the root's own copy of Task swarm, so continue only if you trust its operator. Every
+download is checked against the digest in the line.</li>
+<li><b>Options.</b> Without any, the worker only fetches web pages. Add them at the end of the line.
+<code>--service</code> keeps the worker running in the background. <code>--accept-code</code> lets the requesters whom
+the operator has approved run their own Python code on this machine, in a sandbox without your files or network. It
+needs Linux and the <code>bubblewrap</code> package (<code>sudo apt-get install bubblewrap</code>).</li>
+</ul>
+<h2>Installing with uv instead</h2><ol class='steps'>
+<li>Install <a href='https://docs.astral.sh/uv/getting-started/installation/'>uv</a>, and then Task swarm with all
+of its commands:
 {_render_command("install", install)}</li>
 <li>Start the worker. In a new terminal, first run <code>{_ACTIVATE}</code>.
 {_render_command("join", f"{worker} --accept-code")}
-<p><code>--accept-code</code> lets the requesters whom the operator has approved run their own Python code on this
-machine, in a sandbox without your files or network. It needs Linux and the <code>bubblewrap</code> package
-(<code>sudo apt-get install bubblewrap</code>).</p>
 <p>To run only the functions in your own copy of a module, such as <code>words.py</code>, use this instead:</p>
-{_render_command("join-tasks", f"{worker} --tasks words")}
-<p>Both also fetch web pages for the swarm. With neither option, the worker does only that.</p></li>
+{_render_command("join-tasks", f"{worker} --tasks words")}</li>
 </ol>"""
 
 
 def _render_owner_steps() -> str:
     options = "--accept-code --cores 2 --max-memory 4GB --max-disk 5GB --monthly-traffic 50GB"
-    return f"""<h2>Managing the worker</h2><ul class='steps'>
+    return f"""<h2>Managing the worker</h2>
+<p>The line prints the full path of <code>swarm-worker</code>, and does not add it to your <code>PATH</code>.</p>
+<ul class='steps'>
 <li><b>Limits.</b> By default, the worker uses every core at low priority, and up to 10 GB of disk. Sent code gets half
 of the memory. To lend less:
 {_render_command("limits", f"swarm-worker 'LINK' {options}")}
@@ -81,11 +93,10 @@ for whom. If the swarm pays, <code>--min-wage 0.001eth</code> sets the lowest re
 <li><b>Pausing.</b> This frees the machine at once, until you run <code>swarm-worker resume</code>. Without
 <code>--now</code>, running tasks finish first.
 {_render_command("pause", "swarm-worker pause --now")}</li>
-<li><b>Upgrading.</b> Repeat step 2. The old version keeps running until you restart the worker, or run
-<code>install-service</code> again with its options.</li>
-<li><b>Removal.</b> Stop the worker, or run <code>swarm-worker remove-service</code>. If it was paid, first collect what
-<code>swarm-worker wallet</code> shows, because this also deletes its keys:
-{_render_command("remove", f"rm -rf {_ENVIRONMENT} ~/.local/share/task-swarm/worker")}</li>
+<li><b>Upgrading.</b> Stop the worker unless it is a service, and run this page's current line. The worker keeps its
+keys and options.</li>
+<li><b>Removal.</b> This removes what the line has installed. It keeps the worker's keys, and warns if they hold ether:
+{_render_command("remove", "swarm-worker uninstall")}</li>
 </ul>"""
 
 

@@ -13,6 +13,7 @@ from aiohttp import web
 from rendezvous.api import pages, uploads
 from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
+from rendezvous.api.installer import routes as installer
 from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
 from rendezvous.api.requester import (
@@ -109,6 +110,9 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/docs", docs, media=_HTML),
     Route("GET", "/join", pages.join, media=_HTML),
     Route("GET", "/wheels/{wheel}", pages.download_wheel, media=pages.WHEEL_TYPE),
+    Route("GET", "/install.sh", installer.download_sh_installer, media=installer.SCRIPT_TYPE),
+    Route("GET", "/install.ps1", installer.download_powershell_installer, media=installer.SCRIPT_TYPE),
+    Route("GET", "/install/python/{digest}", installer.download_python, media=installer.ARCHIVE_TYPE),
     # Requesters
     Route(
         "POST",

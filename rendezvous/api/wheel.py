@@ -1,4 +1,4 @@
-"""A wheel of the root's own installation, from which the join page installs workers.
+"""A wheel of the root's own installation, from which the one-line installer installs workers.
 
 The project is not on PyPI, and the root's source may be a private repository or a file that no longer exists.
 """
@@ -27,10 +27,13 @@ __all__: list[str] = []
 _PATTERNS: Final = (
     "**/*.py",
     "py.typed",
+    "api/installer/install.*",
+    "api/installer/python.json",
     "chain/task_escrow.json",
     "crawler/browser/**/*.js",
     "crawler/extract/**/*.json",
     "dashboard/static/*",
+    "installer/*.txt",
     "worker/code/hosts",
     "dashboard/templates/**/*.html",
     "ledger/db/**/*.mako",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.ledger.state.live_workers import LIVE_S
@@ -48,6 +48,7 @@ SENTENCES: Final[Sentences] = {
     "pacing_recovered": "The shared rate limits at {address} are available again.",
     "pay_desk_failed": "Payments failed unexpectedly.",
     "pay_desk_waits": "Payments are delayed: {reason}",
+    "python_unavailable": "A new worker cannot get Python from this root: {reason}",
     "robots_unavailable": "The robots.txt of {origin} is unavailable: {why}",
     "root_address_changed": "The root is now at {url}. For a new join link, run: swarm-root invite",
     "store_uploaded": "Uploaded the stored results to {store}",
@@ -72,7 +73,9 @@ class RootDisplay:
             sentence, self._link_warning = None, sentence
         return sentence
 
-    def show_ready(self, info: Ready, *, link_hint: str | None, login_note: str | None) -> None:
+    def show_ready(
+        self, info: Ready, *, link_hint: str | None, login_note: str | None, install_lines: Sequence[str] = ()
+    ) -> None:
         """Print the start-up summary."""
         say = self._screen.say
         say(f"The root is running at {info.door}")
@@ -86,6 +89,8 @@ class RootDisplay:
         say(f"  swarm-worker '{info.join_link}'", wrap=False)
         say("To add one that also runs the code that programs send (swarm python), run:")
         say(f"  swarm-worker '{info.join_link}' --accept-code\n", wrap=False)
+        for line in install_lines:
+            say(f"{line}\n", wrap=False)
         if link_hint is not None:
             say(f"This link works only on this machine; {link_hint}.")
         if self._link_warning is not None:

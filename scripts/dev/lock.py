@@ -1,16 +1,19 @@
-"""Write or check the lock files. Usage: python scripts/lock.py [--check | --upgrade]
+"""Write or check the lock files. Usage: python scripts/lock.py [--check | --upgrade | --python]
 
 A lock pins every dependency by hash and names no index. Its first line is a digest of the requirements in
-pyproject.toml, so ``--check`` needs no network.
+pyproject.toml, so ``--check`` needs no network. The Python of the one-line installer changes only with ``--python``.
 """
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import json
+import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import tomllib
 from pathlib import Path
 
@@ -26,7 +29,21 @@ LOCKS = {
     "build": ["--group", f"{PROJECT.name}:build", "--constraint", "locks/dev.txt"],
     "conda": ["--group", f"{PROJECT.name}:conda"],
     "slither": ["--group", f"{PROJECT.name}:slither"],
+    "worker": [PROJECT.name, "--constraint=locks/dev.txt", "--excludes=locks/worker-excludes.in"],
+    "worker-build": ["--group", f"{PROJECT.name}:worker-build", "--constraint=locks/dev.txt"],
+    "worker-uv": ["--group", f"{PROJECT.name}:worker-uv", "--constraint=locks/dev.txt"],
 }
+#: The one-line installer reads these from the wheel.
+PACKAGED = {"worker": "worker.txt", "worker-build": "build.txt", "worker-uv": "uv.txt"}
+#: Its platforms, with the oldest system that each supports.
+SYSTEMS = {
+    "linux-64": {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"},
+    "linux-aarch64": {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"},
+    "osx-arm64": {"__unix": "0", "__osx": "14.0"},
+    "win-64": {"__win": "10"},
+}
+#: Python requires these, but a worker has no windows, and links no programs.
+UNUSED_CONDA_PACKAGES = ("ld_impl", "pip", "tk")
 #: The oldest supported Python. Newer versions get the same pins (``--universal``).
 OLDEST_PYTHON = "3.11"
 
@@ -40,6 +57,7 @@ def hash_requirements() -> str:
         project["dependency-groups"],
         project["tool"]["uv"],
         LOCKS,
+        [line for line in (ROOT / "locks/worker-excludes.in").read_text().splitlines() if line[:1].isalnum()],
     ]
     return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
 
@@ -49,6 +67,8 @@ def header(name: str) -> str:
 
 
 def path_of(name: str) -> Path:
+    if name in PACKAGED:
+        return ROOT / "swarm/installer" / PACKAGED[name]
     return ROOT / "locks" / f"{name}.txt"
 
 
@@ -73,8 +93,39 @@ def write_locks() -> None:
         print(f"wrote {path_of(name).relative_to(ROOT)}")
 
 
+def write_python_lock() -> None:
+    import installer
+
+    from rendezvous.api.installer.python import CHANNEL, LOCK_FILE, write_archive
+
+    sys.path.append(str(installer.install_rattler()))
+    import rattler
+    from rattler.package.build_string import BuildString
+
+    builds = {}
+    for platform, system in SYSTEMS.items():
+        virtual = [
+            rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), BuildString("0"))
+            for name, version in system.items()
+        ]
+        specs = [f"python {installer.PYTHONS[0]}.*"]
+        records = asyncio.run(rattler.solve([CHANNEL], specs, platforms=[platform, "noarch"], virtual_packages=virtual))
+        packages = {
+            f"{record.subdir}/{record.file_name}": record.sha256.hex()
+            for record in sorted(records, key=lambda record: record.file_name)
+            if not record.name.normalized.startswith(UNUSED_CONDA_PACKAGES)
+        }
+        with tempfile.TemporaryDirectory() as directory:
+            builds[platform] = {"sha256": write_archive(packages, Path(directory, "python")), "packages": packages}
+    LOCK_FILE.write_text(json.dumps(builds, indent=2) + "\n")
+    print(f"wrote {LOCK_FILE.relative_to(ROOT)}", flush=True)
+    os._exit(0)  # do not finalize the interpreter while rattler's threads run
+
+
 def main() -> None:
-    if sys.argv[1:] != ["--check"]:
+    if sys.argv[1:] == ["--python"]:
+        write_python_lock()
+    elif sys.argv[1:] != ["--check"]:
         write_locks()
     elif stale := stale_locks():
         sys.exit(f"error: lock files are out of date: {', '.join(stale)}\n       python scripts/lock.py")

@@ -19,6 +19,13 @@ OPTIONS_FILE: Final = "options.json"
 log = structlog.get_logger()
 
 
+def read_options(directory: Path) -> dict[str, str]:
+    try:
+        return msgspec.json.decode((directory / OPTIONS_FILE).read_bytes(), type=dict[str, str])
+    except (OSError, ValueError):  # the first start, or a damaged file
+        return {}
+
+
 def record_options(directory: Path, options: Mapping[str, str]) -> None:
     """Warn about the last run's options that are missing now, and save these for the next start.
 
@@ -26,15 +33,11 @@ def record_options(directory: Path, options: Mapping[str, str]) -> None:
         directory: The locked data directory.
         options: The text that restores each given option, or an empty string if it does not need restoring.
     """
-    path = directory / OPTIONS_FILE
-    try:
-        previous = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
-    except (OSError, ValueError):  # the first start, or a damaged file
-        previous = {}
+    previous = read_options(directory)
     missing = [text for option, text in previous.items() if text and option not in options]
     if missing:
         todo = "options are not saved between runs; if you still want these, pass them again"
         log.warning("options_missing", options=" ".join(missing), todo=todo)
     if options != previous:
         with contextlib.suppress(OSError):  # a full disk is reported elsewhere
-            write_private(path, msgspec.json.encode(options))
+            write_private(directory / OPTIONS_FILE, msgspec.json.encode(options))

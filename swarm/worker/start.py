@@ -34,6 +34,7 @@ from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import StatusReporter, WorkerStatus, describe_stale_worker
+from swarm.worker.upgrade_notice import announce_upgrade
 
 if TYPE_CHECKING:
     from swarm.crawler.parsing.parser_client import ParserProcess
@@ -205,6 +206,7 @@ async def _run(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
                 nursery.start_soon(reporter.run)
+                nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
                 await run(
                     settings,
                     link,

@@ -38,6 +38,7 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
         "schema": {"type": "string"},
         "example": f"task_swarm-{__version__}-py3-none-any.whl",
     },
+    "digest": {"description": "The archive's SHA-256 digest.", "schema": {"type": "string"}, "example": "0" * 64},
     "kind": {"description": "A kind of task.", "schema": {"type": "string"}, "example": "fn.count_words"},
     "block": {"description": "The CID of a block.", "schema": {"type": "string", "format": "cid"}, "example": _CID},
 }

@@ -100,11 +100,17 @@ def wallet(as_json: bool, **options: Any) -> None:
     The worker can keep running. The root reports the earnings. All other amounts are available without it, and those
     on chain are from the latest block.
     """
+    report = build_wallet_report(load_settings(options))
+    _print_wallet(report, as_json=as_json)
+    if "node" not in report:
+        click.echo("on-chain amounts are unknown; pass an Ethereum node with --rpc", err=True)
+
+
+def build_wallet_report(settings: WorkerSettings) -> dict[str, Any]:
     from swarm.eth.chain_reader import open_chain_reader
     from swarm.protocol.identity import read_address
     from swarm.worker.payments.voucher_store import VOUCHERS_FILE, read_unpaid
 
-    settings = load_settings(options)
     directory = settings.data.expanduser()
     address = read_address(directory)
     accounts = _read_accounts(directory)
@@ -130,9 +136,7 @@ def wallet(as_json: bool, **options: Any) -> None:
                 channel_key = (account.escrow.address, account.payer, account.payee)
                 credit_wei = node.credit(account.escrow.address, account.payee)
                 report["channels"].append(_describe_channel(account, stored, node.channel(*channel_key), credit_wei))
-    _print_wallet(report, as_json=as_json)
-    if url is None:
-        click.echo("on-chain amounts are unknown; pass an Ethereum node with --rpc", err=True)
+    return report
 
 
 def _describe_channel(

@@ -59,6 +59,7 @@ COMMANDS: Final = {
     "resume": "Take tasks again.",
     "install-service": "Run this worker in the background, also after a reboot.",
     "remove-service": "Stop and remove that service.",
+    "uninstall": "Remove a worker that the one-line installer has installed.",
     **MONEY_COMMANDS,
 }
 #: Each command's module is imported only to run it.
@@ -68,6 +69,7 @@ _COMMAND_PATHS: Final = {
     "resume": "swarm.cli.worker.pause:resume",
     "install-service": f"{__name__}:install_service",
     "remove-service": f"{__name__}:remove_service",
+    "uninstall": "swarm.cli.worker.uninstall:uninstall",
     **{name: f"swarm.cli.worker.money:{name}" for name in MONEY_COMMANDS},
 }
 #: The value of ``click.Context.obj`` for a worker of the local swarm, whose options no person chooses.

@@ -53,7 +53,7 @@ def install(
     """
     directory = settings.data.expanduser().resolve()
     service = build_service(settings, given, os.environ, final_exit_codes)
-    supervisor = _find_supervisor(directory)
+    supervisor = find_supervisor(directory)
     supervisor.check_available()
     is_replaced = supervisor.path.exists()
     if is_replaced:
@@ -85,7 +85,7 @@ def install(
 
 def remove(settings: WorkerSettings) -> None:
     directory = settings.data.expanduser().resolve()
-    supervisor = _find_supervisor(directory)
+    supervisor = find_supervisor(directory)
     if not supervisor.path.exists():
         raise ConfigurationError(
             f"no service is installed for the worker in {directory}", hint="if you installed it with --data, pass that"
@@ -124,7 +124,7 @@ def build_service(
     )
 
 
-def _find_supervisor(directory: Path) -> Supervisor:
+def find_supervisor(directory: Path) -> Supervisor:
     """Each data directory has its own service. That of the default one has the plain name."""
     environment = {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}
     if directory == load(WorkerSettings, {}, environment).data.expanduser().resolve():

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-import uv
 
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_project_files, locate_module
@@ -62,7 +61,7 @@ BASE_PYTHON: Final = Python(
 
 def list_versions(variables: Mapping[str, str]) -> list[str]:
     """Return the minor versions that are installed, or that the owner's settings let uv download."""
-    command = [uv.find_uv_bin(), "python", "list", "--output-format=json", "--no-cache"]
+    command = [_find_uv(), "python", "list", "--output-format=json", "--no-cache"]
     try:
         done = subprocess.run(command, env=variables, cwd="/", capture_output=True, timeout=_LIST_TIMEOUT_S, check=True)
         listed = msgspec.json.decode(done.stdout, type=list[_Listed])
@@ -75,7 +74,7 @@ def list_versions(variables: Mapping[str, str]) -> list[str]:
 def build_search_command(version: str) -> list[str]:
     """Return a command that finds or downloads an interpreter, and ends its output with a ``Python`` in JSON."""
     options = ("--no-project", "--isolated", "--no-cache", "--quiet", "--color=never", f"--python=cpython@{version}")
-    return [uv.find_uv_bin(), "run", *options, "python", "-I", "-c", _DESCRIBE]
+    return [_find_uv(), "run", *options, "python", "-I", "-c", _DESCRIBE]
 
 
 def list_runtime() -> list[Path]:
@@ -110,3 +109,9 @@ def stamp_runtime() -> str:
     """Return a value that changes when the worker is upgraded."""
     paths: list[os.PathLike[str]] = [*list_project_files().values(), *list_runtime()]
     return str(max(os.stat(path).st_ctime_ns for path in paths))
+
+
+def _find_uv() -> str:
+    import uv  # the one-line installer adds it only for workers that run sent code
+
+    return uv.find_uv_bin()

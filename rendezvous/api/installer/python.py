@@ -1,0 +1,96 @@
+"""The Python of installed workers, which the root downloads from conda-forge and repacks as one tar archive.
+
+A new machine cannot be expected to unpack conda's formats, which need zstd or bzip2.
+"""
+
+from __future__ import annotations
+
+import functools
+import gzip
+import hashlib
+import io
+import re
+import sys
+import tarfile
+import zipfile
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+__all__: list[str] = []
+
+LOCK_FILE: Final = Path(__file__).with_name("python.json")
+CHANNEL: Final = "https://conda.anaconda.org/conda-forge"
+#: Files for compilers, debuggers, readers, and programs that embed Python.
+#: After a change, run ``scripts/lock.py --python``.
+_UNUSED: Final = re.compile(
+    r"(Library/)?(include|info|man|share/(doc|info|man|terminfo))/.*|.*\.(a|lib|pdb|pyc)|lib/libpython.*\.so.*"
+)
+
+
+class Build(msgspec.Struct, frozen=True):
+    """One platform's Python.
+
+    Attributes:
+        sha256: The digest of the archive before compression, which therefore does not depend on the root's zlib.
+        packages: The digest of each package, by its path in the channel.
+    """
+
+    sha256: str
+    packages: dict[str, str]
+
+
+@functools.cache
+def read_builds() -> dict[str, Build]:
+    """Return the locked builds, by conda's names for their platforms."""
+    return msgspec.json.decode(LOCK_FILE.read_bytes(), type=dict[str, Build])
+
+
+def ensure_archive(build: Build) -> Path:
+    """Return a build's archive in the root's cache. The first call blocks while it downloads the packages.
+
+    Raises:
+        HostError: A package cannot be downloaded.
+        OSError: The cache cannot be written.
+    """
+    from swarm.dropin.hosts.downloads import ensure_cached  # slow to import
+
+    return ensure_cached(f"python-{build.sha256}.tar.gz", functools.partial(write_archive, build.packages))
+
+
+def write_archive(packages: Mapping[str, str], path: Path) -> str:
+    """Download and join some packages, and return the digest of the uncompressed archive."""
+    from swarm.dropin.hosts.downloads import download
+
+    digest = hashlib.sha256()
+    with gzip.open(path, "wb", compresslevel=6) as archive:
+        for name, sha256 in packages.items():
+            package = path.with_name(sha256)
+            download(f"{CHANNEL}/{name}", sha256, package)
+            for member in _read_members(package):
+                digest.update(member)
+                archive.write(member)
+            package.unlink()
+        end = bytes(2 * tarfile.BLOCKSIZE)
+        digest.update(end)
+        archive.write(end)
+    return digest.hexdigest()
+
+
+def _read_members(package: Path) -> Iterator[bytes]:
+    """Yield a package's files with their original headers. Those that ``tarfile`` writes may vary with its version."""
+    with zipfile.ZipFile(package) as outer:
+        (name,) = (name for name in outer.namelist() if name.startswith("pkg-"))
+        data = zstd.decompress(outer.read(name))
+    with tarfile.open(fileobj=io.BytesIO(data)) as inner:
+        for member in inner:
+            if not _UNUSED.fullmatch(member.name):
+                padding_bytes = -member.size % tarfile.BLOCKSIZE
+                yield data[member.offset : member.offset_data + member.size + padding_bytes]

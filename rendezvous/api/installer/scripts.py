@@ -1,0 +1,36 @@
+"""The installer's scripts, and the lines that run them. A script depends only on the root's software."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import re
+from pathlib import Path
+
+from rendezvous.api.installer.python import read_builds
+from rendezvous.api.wheel import load_wheel
+from swarm.installer.line import Shell, format_line
+from swarm.protocol.signing import parse_join_link
+
+__all__: list[str] = []
+
+
+@functools.cache
+def load_script(kind: Shell) -> bytes:
+    """Return a script with its digests filled in. The first call builds the wheel."""
+    wheel = load_wheel()
+    values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256}
+    values |= {platform: build.sha256 for platform, build in read_builds().items()}
+    template = Path(__file__).with_name(f"install.{kind}").read_text()
+    # A shell drops the final newline of what it downloads, and PowerShell decodes it with the console's encoding.
+    return re.sub(r"\{\{([\w-]+)\}\}", lambda match: values[match[1]], template).rstrip().encode("ascii")
+
+
+def build_line(kind: Shell, url: str, link: str) -> str:
+    return format_line(kind, hashlib.sha256(load_script(kind)).hexdigest(), url, link)
+
+
+def describe_lines(link: str) -> list[str]:
+    """Return the paragraphs that show the lines in a terminal."""
+    url = parse_join_link(link).url
+    return [f"To install and start a worker on {kind.systems}, run:\n  {build_line(kind, url, link)}" for kind in Shell]

@@ -1,0 +1,174 @@
+"""The entry point of a worker that the one-line installer has installed."""
+
+from __future__ import annotations
+
+import contextlib
+import importlib.util
+import os
+import shlex
+import shutil
+import sys
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from swarm import __version__
+from swarm.cli.worker import program
+from swarm.cli.worker.options import load_settings
+from swarm.errors import ConfigurationError, SwarmError
+from swarm.formatting import shell
+from swarm.process.command_line import print_error
+
+__all__: list[str] = []
+
+#: The first argument when the root's script starts this module.
+_AFTER_INSTALL: Final = "after-install"
+_SERVICE_OPTION: Final = "--service"
+_SERVICE_COMMAND: Final = "install-service"
+#: A temporary directory of this age belongs to an installation that was killed.
+_ABANDONED_S: Final = 86_400.0
+
+
+def find_installation() -> Path | None:
+    """Return the installer's directory, or None if this program was installed in another way."""
+    home = Path(sys.prefix)
+    return home if Path(sys.base_prefix).parent == home else None
+
+
+def list_other_processes(home: Path) -> list[int]:
+    """Return the IDs of the processes that run an installation's Python, apart from this one and its parents."""
+    import psutil
+
+    own = {os.getpid(), *(parent.pid for parent in psutil.Process().parents())}
+    commands = {process.pid: process.info["cmdline"] for process in psutil.process_iter(["cmdline"])}
+    return [pid for pid, command in commands.items() if pid not in own and command and home in Path(command[0]).parents]
+
+
+def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | None:
+    """Return the arguments for ``swarm-worker``, or None if its service has been restarted instead.
+
+    A line without options keeps those of the last run, unless it is for another swarm.
+    """
+    from swarm.cli.worker.service import find_supervisor
+    from swarm.installer.install import LAUNCHER
+
+    launcher = str(home / LAUNCHER)
+    click.echo(f"Installed version {__version__}. Wherever swarm-worker is mentioned, run:")
+    click.echo(f"  {launcher if os.name == 'nt' else shell.quote(launcher)}")
+    if importlib.util.find_spec("uv") is not None:
+        _install_uv()  # its locked version may have changed
+    given = [argument for argument in arguments if argument != _SERVICE_OPTION]
+    parsed = _parse(given)
+    if parsed is None:
+        return given
+    link, options = parsed
+    directory = load_settings(options).data.expanduser().resolve()
+    has_options = any(value for name, value in options.items() if name != "data")
+    keeps_options = not has_options and _is_member(directory, link)
+    supervisor = find_supervisor(directory)
+    has_service = supervisor.path.exists()
+    if has_service and keeps_options and os.fsencode(home.name) in supervisor.path.read_bytes():
+        click.echo("Restarting the service with the same options…")
+        supervisor.disable()
+        _remove_old_versions(home)
+        supervisor.enable()
+        click.echo(f"The worker is running as a service: {supervisor.path}")
+        return None
+    _remove_old_versions(home)
+    if keeps_options and (kept := _read_last_options(directory)):
+        click.echo(f"Keeping the options of the last run: {shell.join(kept)}")
+        given += kept
+    return [_SERVICE_COMMAND, *given] if has_service or _SERVICE_OPTION in arguments else given
+
+
+def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]] | None:
+    """Return the link and the options, or None if ``swarm-worker`` will reject them or only print its help."""
+    if {"-h", "--help", "--version"} & set(arguments):
+        return None
+    try:
+        options = program.worker.make_context("swarm-worker", list(arguments)).params
+    except click.UsageError:
+        return None
+    del options["discover"]
+    return options.pop("link") or "", options
+
+
+def _is_member(directory: Path, link: str) -> bool:
+    from swarm.api.credentials import read_membership
+    from swarm.protocol.signing import parse_join_link
+
+    member = read_membership(directory)
+    return member is not None and member.key_id == parse_join_link(link).key_id
+
+
+def _read_last_options(directory: Path) -> list[str]:
+    """Return the options of the last run. Secrets were not saved, so the worker reports those as missing."""
+    from swarm.worker.last_run import read_options
+
+    return [word for text in read_options(directory).values() if not text.endswith("=…") for word in shlex.split(text)]
+
+
+def _remove_old_versions(home: Path) -> None:
+    """Remove what earlier installations have left, unless a worker may still use it."""
+    if list_other_processes(home):
+        return
+    used = {Path(sys.base_prefix), *Path(__file__).parents}
+    for path in {*home.glob("python-*"), *home.glob("packages-*")} - used:
+        with contextlib.suppress(OSError):  # a partial directory must not keep its name
+            shutil.rmtree(path.rename(home / f"tmp-{path.name}"))
+    for path in home.glob("tmp-*"):
+        if time.time() - path.stat().st_mtime > _ABANDONED_S:
+            shutil.rmtree(path, ignore_errors=True)
+
+
+def _needs_uv(arguments: Sequence[str]) -> bool:
+    """Return whether the arguments start a worker that runs sent code. Others are spared a quarter of the download."""
+    if arguments and arguments[0] == _SERVICE_COMMAND:
+        arguments = arguments[1:]
+    if arguments and arguments[0] in program.COMMANDS:
+        return False
+    parsed = _parse(arguments)
+    return parsed is not None and load_settings(parsed[1]).runs_sent_code
+
+
+def _install_uv() -> None:
+    from swarm.installer import install
+
+    try:
+        install.install_lock(Path(install.__file__).with_name("uv.txt"))
+    except install.InstallError as exc:
+        raise ConfigurationError("cannot install uv, which sent code needs", hint="\n".join(exc.args[1:])) from None
+    importlib.invalidate_caches()
+
+
+def main() -> int:
+    arguments: list[str] | None = sys.argv[1:]
+    try:
+        if sys.argv[1:2] == [_AFTER_INSTALL]:
+            arguments = finish_installation(Path(sys.prefix), sys.argv[2:])
+        if arguments is None:
+            return 0
+        if importlib.util.find_spec("uv") is None and _needs_uv(arguments):
+            click.echo("Installing uv, which sent code needs…")
+            _install_uv()
+    except SwarmError as exc:
+        print_error(str(exc), exc.hint)
+        return program.exit_code(exc)
+    except KeyboardInterrupt:
+        return 130
+    sys.argv[1:] = arguments
+    code = program.main()
+    if code == program.EXIT_VERSION and (parsed := _parse(arguments)) is not None:
+        from swarm.worker.upgrade_notice import describe_upgrade
+
+        settings = load_settings(parsed[1])
+        if notice := describe_upgrade(settings.data.expanduser(), settings.ca_file):
+            click.echo(notice, err=True)
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

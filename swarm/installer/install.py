@@ -1,0 +1,156 @@
+"""The installation of a worker's packages. It runs from the root's wheel, and needs only the standard library.
+
+The installation is a virtual environment whose path never changes, so a service can refer to it. It also holds:
+
+- ``python-DIGEST``: the interpreter, which the root's script has unpacked.
+- ``packages-DIGEST``: one version of this project, with its locked dependencies.
+- ``swarm-worker``: the launcher. It is written last, so an installation without it is incomplete.
+
+A ``.pth`` file selects the version. It is replaced only when a new version is complete, and a worker that is already
+running keeps the files of its own.
+"""
+
+from __future__ import annotations
+
+import ensurepip
+import errno
+import hashlib
+import os
+import platform
+import shlex
+import shutil
+import subprocess
+import sys
+import sysconfig
+import venv
+import zipfile
+from pathlib import Path
+from typing import Final
+
+__all__: list[str] = []
+
+#: These have no wheels, but need no compiler.
+SOURCE_PACKAGES: Final = ("python-baseconv", "varint")
+_IS_WINDOWS: Final = os.name == "nt"
+LAUNCHER: Final = "swarm-worker.cmd" if _IS_WINDOWS else "swarm-worker"
+_INTERPRETER: Final = "Scripts/python.exe" if _IS_WINDOWS else "bin/python"
+_LAUNCH: Final = "-P -m swarm.cli.worker.installed"
+#: A version must import these before it replaces the last one.
+_CHECKED_MODULES: Final = ("swarm.cli.worker.installed", "swarm.worker.start", "swarm.crawler.parsing.parser_process")
+#: The CAs of Debian, Fedora and macOS. This Python's OpenSSL would look only in the directory where it was built.
+_CA_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+#: The root's code, and the tests and sources that wheels include. They take about 20 MB.
+_UNUSED_DIRECTORIES: Final = ("bin", "rendezvous", "*/tests", "Crypto/SelfTest")
+_UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx")
+_TAIL_LINES: Final = 6
+
+
+class InstallError(Exception):
+    """A failed installation. The arguments are the lines of its message."""
+
+
+def install(home: Path, wheel: Path) -> None:
+    """Install a wheel and its dependencies. The wheel's directory is temporary, and on the same disk as ``home``."""
+    python = Path(sys.base_prefix)
+    digest = hashlib.sha256(python.name.encode() + wheel.read_bytes()).hexdigest()
+    packages = home / f"packages-{digest[:12]}"
+    if not packages.exists():
+        print("Installing the worker's packages...", flush=True)
+        _install_packages(wheel, wheel.with_name("packages"))
+        wheel.with_name("packages").rename(packages)
+    _run("the new version does not start", "-I", "-c", f"{_activate(packages)}; import {', '.join(_CHECKED_MODULES)}")
+    _select(home, packages, wheel.parent)
+
+
+def install_lock(lock: Path, *options: str | Path, environment: dict[str, str] | None = None) -> None:
+    """Install the packages of a lock file. pip checks their digests, and uses the user's index and proxy."""
+    checks = ("--require-hashes", "--no-deps", "--only-binary=:all:", f"--no-binary={','.join(SOURCE_PACKAGES)}")
+    quiet = ("--quiet", "--no-input", "--disable-pip-version-check", "--root-user-action=ignore")
+    arguments = ("install", "--no-user", "--no-cache-dir", "--no-compile", *checks, *quiet, *options, "-r", lock)
+    _run("cannot install the packages", "-s", _find_pip() / "pip", *arguments, environment=environment)
+
+
+def _install_packages(wheel: Path, target: Path) -> None:
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(target)
+    locks = target / "swarm/installer"
+    tools = wheel.with_name("tools")
+    # pip would otherwise download a build tool without checking it.
+    environment = dict.fromkeys(("TMPDIR", "TEMP", "TMP"), str(wheel.parent))
+    environment |= {"PYTHONPATH": str(tools), "PIP_REQUIRE_VIRTUALENV": "0"}
+    install_lock(locks / "build.txt", "--target", tools, environment=environment)
+    install_lock(locks / "worker.txt", "--target", target, "--no-build-isolation", environment=environment)
+    for pattern in _UNUSED_DIRECTORIES:
+        for directory in list(target.glob(pattern)):
+            shutil.rmtree(directory)
+    for pattern in _UNUSED_FILES:
+        for file in list(target.rglob(pattern)):
+            file.unlink()
+
+
+def _find_pip() -> Path:
+    return next(Path(ensurepip.__file__).parent.glob("_bundled/pip-*.whl"))
+
+
+def _run(failure: str, *arguments: str | Path, environment: dict[str, str] | None = None) -> None:
+    result = subprocess.run(
+        [sys.executable, "-X", "utf8", *arguments],
+        env=os.environ | (environment or {}),
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        check=False,
+    )
+    if result.returncode:
+        lines = [line.strip() for line in result.stdout.decode(errors="replace").splitlines() if line.strip()]
+        errors = [line for line in lines if line.startswith("ERROR")]  # pip's, without its lists of digests
+        raise InstallError(failure, *(errors or lines)[-_TAIL_LINES:])
+
+
+def _activate(packages: Path) -> str:
+    """Return one line of Python that makes a version importable. pip is there for the dependencies of --tasks."""
+    line = f"import os, site, sys; site.addsitedir({str(packages)!a}); sys.path.append({str(_find_pip())!a})"
+    for bundle in filter(os.path.exists, _CA_BUNDLES):
+        return f"{line}; os.environ.setdefault('SSL_CERT_FILE', {bundle!a})"
+    return line
+
+
+def _select(home: Path, packages: Path, temporary: Path) -> None:
+    """Switch to a version. Everything is written before the first rename, so a full disk changes nothing."""
+    interpreter = home / _INTERPRETER
+    if not (home / LAUNCHER).exists():
+        venv.create(home, symlinks=not _IS_WINDOWS)
+    site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(home)}))
+    site_packages.mkdir(parents=True, exist_ok=True)
+    launcher = f'#!/bin/sh\nexec {shlex.quote(str(interpreter))} {_LAUNCH} "$@"\n'
+    if _IS_WINDOWS:
+        launcher = f'@"%~dp0Scripts\\python.exe" {_LAUNCH} %*\n'
+    settings = {"home": Path(sys.executable).parent, "include-system-site-packages": "false"}
+    settings["version"] = platform.python_version()
+    texts = {
+        site_packages / "task-swarm.pth": f"{_activate(packages)}\n",
+        home / "pyvenv.cfg": "".join(f"{name} = {value}\n" for name, value in settings.items()),
+        home / LAUNCHER: launcher,
+    }
+    paths = list(texts)
+    for path, text in texts.items():
+        (temporary / path.name).write_text(text, encoding="utf-8")
+    (temporary / LAUNCHER).chmod(0o755)
+    if not _IS_WINDOWS:  # there, the environment's python.exe reads pyvenv.cfg
+        (temporary / interpreter.name).symlink_to(sys.executable)
+        paths.insert(-1, interpreter)
+    for path in paths:
+        (temporary / path.name).replace(path)
+
+
+def main() -> None:
+    """Install the wheel that is the second argument in the directory that is the first."""
+    home, wheel = map(Path, sys.argv[1:])
+    try:
+        install(home, wheel)
+    except InstallError as exc:
+        sys.exit("error: " + "\n       ".join(exc.args))
+    except OSError as exc:
+        sys.exit(f"error: {exc.strerror if exc.errno == errno.ENOSPC else exc}")
+    except KeyboardInterrupt:
+        sys.exit(130)

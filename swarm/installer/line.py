@@ -1,0 +1,69 @@
+"""The commands that install and start a worker. Each runs the root's script only if it has the expected digest.
+
+They do not check the root's certificate, which may be its own. The digests protect every download instead.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from typing import Final
+
+from swarm.formatting import shell
+
+__all__: list[str] = []
+
+#: The root signs each script with the swarm's key, so that a worker can suggest a line that it got over plain HTTP.
+SIGNATURE_HEADER: Final = "Swarm-Signature"
+_SIGNATURE_CONTEXT: Final = b"task-swarm installer\0"
+_MISMATCH: Final = "the installer has changed, so nothing was run. Ask for a new line."
+#: PowerShell also ends a string at a typographic quote.
+_POWERSHELL_QUOTES: Final = re.compile("['\u2018-\u201b]")
+
+
+class Shell(enum.StrEnum):
+    """A shell, whose value is the extension of its script."""
+
+    SH = "sh"
+    POWERSHELL = "ps1"
+
+    @property
+    def systems(self) -> str:
+        return "Linux or macOS" if self is Shell.SH else "Windows (PowerShell)"
+
+    @property
+    def path(self) -> str:
+        """The script's path on the root."""
+        return f"/install.{self}"
+
+
+def format_line(kind: Shell, sha256: str, url: str, link: str) -> str:
+    """Return the command for a root's URL and a join link. Any words after it are the worker's options."""
+    if kind is Shell.SH:
+        program = (
+            f's=$(curl -fsSkg "$0{kind.path}") && case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
+            f'{sha256}*) eval "$s";; *) echo "error: {_MISMATCH}" >&2; exit 1; esac'
+        )
+        return f"sh -c '{program}' {_quote_for_sh(url)} {_quote_for_sh(link)}"
+    # Windows PowerShell cannot skip the check of a certificate, but Windows includes curl.
+    program = (
+        f"$s = (curl.exe -fsSkg ($args[0] + '{kind.path}')) -join \"`n\"; if ($LASTEXITCODE) {{ return }}; "
+        "$h = Get-FileHash -InputStream ([IO.MemoryStream][Text.Encoding]::UTF8.GetBytes($s)); "
+        f"if ($h.Hash -ne '{sha256}') {{ throw '{_MISMATCH}' }}; & ([scriptblock]::Create($s)) @args"
+    )
+    return f"& {{ {program} }} {_quote_for_powershell(url)} {_quote_for_powershell(link)}"
+
+
+def build_signed_data(script: bytes) -> bytes:
+    """Return what the root signs for a script. The prefix keeps the signature from serving another purpose."""
+    return _SIGNATURE_CONTEXT + script
+
+
+def _quote_for_sh(word: str) -> str:
+    """Always add quotes, because the join page's script replaces the word with another."""
+    quoted = shell.quote(word)
+    return f"'{word}'" if quoted == word else quoted
+
+
+def _quote_for_powershell(word: str) -> str:
+    return "'" + _POWERSHELL_QUOTES.sub(r"\g<0>\g<0>", word) + "'"

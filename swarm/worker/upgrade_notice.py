@@ -1,0 +1,86 @@
+"""The notice that the root runs a later version, with the line that installs it. A worker never updates itself."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from swarm import __version__
+from swarm.api.address import add_key_id, is_https
+from swarm.api.credentials import read_membership, read_settings
+from swarm.api.http import ApiHttp
+from swarm.errors import SwarmError
+from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line
+from swarm.protocol.signing import JoinLink, format_join_link, verify
+
+__all__: list[str] = []
+
+#: The root may be upgraded while the worker runs. A check reads only the settings that the worker has saved.
+CHECK_INTERVAL_S: Final = 600.0
+_MAX_SCRIPT_BYTES: Final = 256 * 1024
+_TIMEOUT_S: Final = 10.0
+
+
+async def announce_upgrade(
+    directory: Path, ca_file: Path | None, joined: trio.Event, say: Callable[[str], None]
+) -> None:
+    """Wait until the root is newer than this worker, and say so once."""
+    await joined.wait()
+    while True:
+        if notice := await trio.to_thread.run_sync(describe_upgrade, directory, ca_file, abandon_on_cancel=True):
+            say(notice)
+            return
+        await trio.sleep(CHECK_INTERVAL_S)
+
+
+def describe_upgrade(directory: Path, ca_file: Path | None) -> str | None:
+    """Return the notice, or None unless the root is known to be newer."""
+    try:
+        member = read_membership(directory)
+        saved = None if member is None else read_settings(directory, key_id=member.key_id)
+    except (OSError, SwarmError):
+        return None
+    if member is None or member.url is None or saved is None:
+        return None
+    swarm = saved[0].swarm
+    version = swarm.versions.get("root", __version__)
+    if version == __version__ or not _is_later(version):
+        return None
+    link = JoinLink(url=member.url, key_id=member.key_id, self_certified=swarm.self_certified and is_https(member.url))
+    notice = f"The root runs version {version}, and this worker {__version__}."
+    if line := _fetch_line(link, member.key_id, ca_file):
+        return f"{notice}\nUnless it is a service, stop it first. To upgrade, run: {line}"
+    return f"{notice}\nTo upgrade, ask the operator for the line that installs a worker."
+
+
+def _is_later(version: str) -> bool:
+    from packaging.version import InvalidVersion, Version
+
+    try:
+        return Version(version) > Version(__version__)
+    except InvalidVersion:
+        return False
+
+
+def _fetch_line(link: JoinLink, key_id: str, ca_file: Path | None) -> str | None:
+    """Return the line for this system, or None unless the root serves a script that the swarm's key has signed."""
+    kind = Shell.POWERSHELL if os.name == "nt" else Shell.SH
+    url = add_key_id(link.url, key_id if link.self_certified else None)
+    script = b""
+    try:
+        with ApiHttp(url, None, timeout_s=_TIMEOUT_S, ca_file=ca_file) as api, api.stream("GET", kind.path) as response:
+            signature = bytes.fromhex(response.headers.get(SIGNATURE_HEADER, ""))
+            for chunk in response.iter_bytes():
+                script += chunk
+                if len(script) > _MAX_SCRIPT_BYTES:
+                    return None
+    except (OSError, SwarmError, ValueError):
+        return None
+    if not verify(key_id, build_signed_data(script), signature):
+        return None
+    return format_line(kind, hashlib.sha256(script).hexdigest(), link.url, format_join_link(link))
