@@ -39,9 +39,9 @@ _LAUNCH: Final = "-P -m swarm.cli.worker.installed"
 _CHECKED_MODULES: Final = ("swarm.cli.worker.installed", "swarm.worker.start", "swarm.crawler.parsing.parser_process")
 #: The CAs of Debian, Fedora and macOS. This Python's OpenSSL would look only in the directory where it was built.
 _CA_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
-#: The root's code, and the tests and sources that wheels include. They take about 20 MB.
+#: The root's code, and the tests, sources and lists of hardware vendors that wheels include. They take 30 MB.
 _UNUSED_DIRECTORIES: Final = ("bin", "rendezvous", "*/tests", "Crypto/SelfTest")
-_UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx")
+_UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx", "netaddr/eui/*.txt")
 _TAIL_LINES: Final = 6
 
 
