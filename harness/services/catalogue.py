@@ -64,6 +64,7 @@ SERVICES: Final = {
     ),
     "other_python": Service("a second version of Python", installer="scripts/dev/other_python"),
     "postgres": Service("PostgreSQL and PgBouncer", {"initdb": "postgresql", "pgbouncer": "pgbouncer"}),
+    "powershell": Service("PowerShell", installer="scripts/dev/powershell"),
     "proxy": Service("nginx or Tinyproxy", {"nginx": "nginx", "tinyproxy": "tinyproxy-bin"}),
     "redis": Service("a Redis server", {"redis-server": "redis-server"}),
     "s3": Service("SeaweedFS, an S3 server", installer="scripts/dev/seaweedfs"),

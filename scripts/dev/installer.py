@@ -27,7 +27,7 @@ OTHER_PYTHON = "3.14"
 #: Each lock is a superset of the previous one, so a larger environment also satisfies a smaller request.
 LOCKS = ("root", "demo", "dev")
 #: The version and the binary of each conda-forge package.
-PROGRAMS = {"kubo": ("0.40.1", "ipfs"), "seaweedfs": ("4.18", "weed")}
+PROGRAMS = {"kubo": ("0.40.1", "ipfs"), "powershell": ("7.6.6", "pwsh"), "seaweedfs": ("4.18", "weed")}
 #: Locks are complete. Resolving them again would reject the override of fastecdsa in pyproject.toml.
 FROM_LOCK = ("--no-deps", "--require-hashes", "-r")
 #: A file that is written last, and records what a directory was installed from.

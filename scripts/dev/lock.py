@@ -100,12 +100,11 @@ def write_python_lock() -> None:
 
     sys.path.append(str(installer.install_rattler()))
     import rattler
-    from rattler.package.build_string import BuildString
 
     builds = {}
     for platform, system in SYSTEMS.items():
         virtual = [
-            rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), BuildString("0"))
+            rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0"))
             for name, version in system.items()
         ]
         specs = [f"python {installer.PYTHONS[0]}.*"]

@@ -47,7 +47,8 @@ def format_line(kind: Shell, sha256: str, url: str, link: str) -> str:
         return f"sh -c '{program}' {_quote_for_sh(url)} {_quote_for_sh(link)}"
     # Windows PowerShell cannot skip the check of a certificate, but Windows includes curl.
     program = (
-        f"$s = (curl.exe -fsSkg ($args[0] + '{kind.path}')) -join \"`n\"; if ($LASTEXITCODE) {{ return }}; "
+        f"$s = (curl.exe -fsSkg ($args[0] + '{kind.path}')) -join \"`n\"; "
+        "if ($LASTEXITCODE) { throw 'the download failed' }; "
         "$h = Get-FileHash -InputStream ([IO.MemoryStream][Text.Encoding]::UTF8.GetBytes($s)); "
         f"if ($h.Hash -ne '{sha256}') {{ throw '{_MISMATCH}' }}; & ([scriptblock]::Create($s)) @args"
     )

@@ -5,10 +5,11 @@ from __future__ import annotations
 import functools
 import hashlib
 import re
+from collections.abc import Mapping
 from pathlib import Path
 
 from rendezvous.api.installer.python import read_builds
-from rendezvous.api.wheel import load_wheel
+from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.installer.line import Shell, format_line
 from swarm.protocol.signing import parse_join_link
 
@@ -18,9 +19,11 @@ __all__: list[str] = []
 @functools.cache
 def load_script(kind: Shell) -> bytes:
     """Return a script with its digests filled in. The first call builds the wheel."""
-    wheel = load_wheel()
-    values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256}
-    values |= {platform: build.sha256 for platform, build in read_builds().items()}
+    return render_script(kind, load_wheel(), {platform: build.sha256 for platform, build in read_builds().items()})
+
+
+def render_script(kind: Shell, wheel: Wheel, python_digests: Mapping[str, str]) -> bytes:
+    values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256, **python_digests}
     template = Path(__file__).with_name(f"install.{kind}").read_text()
     # A shell drops the final newline of what it downloads, and PowerShell decodes it with the console's encoding.
     return re.sub(r"\{\{([\w-]+)\}\}", lambda match: values[match[1]], template).rstrip().encode("ascii")

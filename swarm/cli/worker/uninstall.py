@@ -18,7 +18,8 @@ from swarm.cli.worker.money import build_wallet_report
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
-from swarm.process.command_line import Command
+from swarm.process.command_line import Command, setting_option
+from swarm.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
 __all__: list[str] = []
@@ -35,6 +36,7 @@ _REMOVE_LATER: Final = (
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 @data_option
+@setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "rpc"))
 @click.option("--yes", is_flag=True, help="Do not ask, even if the worker's key may hold ether.")
 def uninstall(yes: bool, **options: Any) -> None:
     """Remove the one-line installer's directory, and the worker's service.
@@ -64,8 +66,9 @@ def uninstall(yes: bool, **options: Any) -> None:
     _remove(home)
     click.echo(f"Removed {home}")
     if directory.exists():
-        advice = "Keep it until you have collected the ether." if warning else "You can delete it."
-        click.echo(f"The worker's keys and data remain in {directory}\n{advice}")
+        click.echo(f"The worker's keys and data remain in {directory}")
+    if warning:
+        click.echo("Keep that directory until you have collected the ether.")
 
 
 def describe_funds(settings: WorkerSettings) -> str | None:
