@@ -13,6 +13,7 @@ import hashlib
 import itertools
 import os
 import stat
+import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import IO, Annotated, Final, NamedTuple
@@ -20,7 +21,9 @@ from typing import IO, Annotated, Final, NamedTuple
 import msgspec
 
 from swarm.errors import MalformedInput
-from swarm.process.reading import open_keeping_locks
+
+if sys.platform != "win32":  # a worker there imports this module, but archives no files
+    from swarm.process.reading import open_keeping_locks
 
 __all__: list[str] = []
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import bisect
-import os
 from collections.abc import Mapping, Sequence
 from operator import attrgetter
-from pathlib import Path
 
 import attrs
 import trio
 
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
-from swarm.process.platform import count_cores, read_memory_limit
+from swarm.process.platform import count_cores, count_gpus, read_memory_limit
 from swarm.wire import MAX_SLOTS
 from swarm.wire.workers import NO_RESOURCES, Resources
 
@@ -55,7 +53,7 @@ def describe_machine(processes: int, environment: Mapping[str, str], max_memory_
 
 def _list_gpus(environment: Mapping[str, str]) -> list[str]:
     if GPU_VARIABLE not in environment:
-        return [str(index) for index, _ in enumerate(Path(os.sep, "dev").glob("nvidia[0-9]*"))]
+        return [str(index) for index in range(count_gpus())]
     gpus = []
     for name in map(str.strip, environment[GPU_VARIABLE].split(",")):
         if not (name.isdecimal() or name.startswith(("GPU-", "MIG-"))):  # CUDA stops at the first invalid name too

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import ssl
 from collections.abc import Iterator
 from typing import Final
 
 from swarm.net.certificates import PLAIN, speaks_plain_http
+from swarm.process.portable import describe_errno
 
 __all__ = ["is_untrusted", "reason_of"]
 
@@ -35,7 +35,7 @@ def reason_of(exc: BaseException) -> str:
             # Event loops add the address to strerror. TLS and resolver error codes are not errno values.
             has_errno = cause.errno in errno.errorcode and not isinstance(cause, (ssl.SSLError, socket.gaierror))
             if has_errno and cause.errno is not None:
-                return os.strerror(cause.errno)
+                return describe_errno(cause.errno)
             if cause.strerror:
                 return cause.strerror
     return str(exc) or type(exc).__name__

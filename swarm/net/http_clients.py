@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import os
 import socket
 import threading
 import weakref
@@ -18,6 +17,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.net.interruption import Interruption, get_thread_interruption
+from swarm.process.portable import call_after_fork
 
 if TYPE_CHECKING:
     import httpx
@@ -158,5 +158,5 @@ def _is_worth_logging(_record: logging.LogRecord) -> bool:
     return not _is_own_request.get() or logging.getLogger("httpx").isEnabledFor(logging.DEBUG)
 
 
-os.register_at_fork(after_in_child=_disconnect_fork)
+call_after_fork(_disconnect_fork)
 logging.getLogger("httpx").addFilter(_is_worth_logging)

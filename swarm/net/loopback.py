@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import contextlib
 import http.client
-import select
 import socket
 import time
 from collections.abc import Iterator
 from typing import Final
 
 import httpx
+
+from swarm.process.portable import is_readable
 
 __all__: list[str] = []
 
@@ -60,7 +61,7 @@ class LoopbackTransport(httpx.BaseTransport):
     def _connect(self, request: httpx.Request) -> socket.socket:
         is_reusable = self._body is not None and time.monotonic() < self._body.reusable_until
         self._body = None
-        if self._socket is None or not is_reusable or _is_readable(self._socket):
+        if self._socket is None or not is_reusable or is_readable(self._socket):
             self.close()
             address = (request.url.host, request.url.port or http.client.HTTP_PORT)
             self._socket = socket.create_connection(address, request.extensions["timeout"]["connect"])
@@ -109,12 +110,6 @@ def _send(connection: socket.socket, head: bytes, body: bytes) -> None:
     rest = memoryview(body)
     while rest:  # sendall would apply the timeout to the whole body
         rest = rest[connection.send(rest) :]
-
-
-def _is_readable(connection: socket.socket) -> bool:
-    poll = select.poll()
-    poll.register(connection, select.POLLIN)
-    return bool(poll.poll(0))
 
 
 @contextlib.contextmanager

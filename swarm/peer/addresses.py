@@ -24,6 +24,7 @@ from multiaddr import Multiaddr  # type: ignore[import-untyped]
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.net.interfaces import IpAddress, is_assigned, is_public
+from swarm.process.portable import ignore_closed_connections
 
 __all__ = [
     "AddressRule",
@@ -162,7 +163,7 @@ def _interfaces() -> list[tuple[IpAddress, IpNetwork]]:
 def _check_free(ip: IpAddress, port: int) -> None:
     family = socket.AF_INET if ip.version == 4 else socket.AF_INET6
     with socket.socket(family, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # ignore sockets in TIME_WAIT
+        ignore_closed_connections(probe)
         try:
             probe.bind((str(ip), port))
             probe.listen(1)

@@ -12,6 +12,7 @@ from swarm.formatting.terminal import escape_standard_streams
 
 __all__ = ["import_lean"]
 
+WSL_ADVICE: Final = "run this command in WSL: https://aka.ms/wsl"
 #: httpx imports the first two for its CLI and structlog for coloured tracebacks. We use neither feature. Without cffi,
 #: pycryptodome uses ctypes and does not load a C parser. structlog imports Twisted if Scrapy is installed.
 UNUSED: Final = ("rich", "pygments", "cffi", "twisted")
@@ -22,15 +23,18 @@ _GC_THRESHOLD: Final = 20_000
 _is_own_process = False
 
 
-def configure_process() -> None:
+def configure_process(*, supports_windows: bool = False) -> None:
     """Check the operating system, escape control characters in the output, and tune memory management.
 
     Only console scripts call this: a library must leave its host's settings alone.
     """
     global _is_own_process  # noqa: PLW0603
     if sys.platform == "win32":
-        sys.exit("error: Windows is not supported; run this command in WSL: https://learn.microsoft.com/windows/wsl/")
-    from swarm.process.platform import keep_freed_memory  # it needs Unix
+        if not supports_windows:
+            sys.exit(f"error: this needs Linux; {WSL_ADVICE}")
+        for stream in filter(None, (sys.stdout, sys.stderr)):  # a file would get a code page that lacks most characters
+            stream.reconfigure(encoding="utf-8", errors="replace")  # type: ignore[union-attr]
+    from swarm.process.platform import keep_freed_memory  # a library may never need it
 
     _is_own_process = True
     escape_standard_streams()

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 from typing import Final, NoReturn
 
 __all__: list[str] = []
 
-_FORWARDED: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGWINCH})
+if sys.platform != "win32":
+    _FORWARDED: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGWINCH})
 #: By shell convention, this plus the signal's number is the exit code of a process that was killed.
 _EXIT_KILLED: Final = 128
 

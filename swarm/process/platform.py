@@ -1,16 +1,17 @@
-"""Linux-specific system calls, with fallbacks for macOS. All other modules use only POSIX."""
+"""Linux-specific system calls, with fallbacks for macOS, and for Windows if a worker calls them.
+
+All other modules use only POSIX. ``portable`` has the POSIX calls that a worker needs and Windows lacks.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import functools
 import math
 import mmap
 import os
 import re
-import resource
 import signal
 import socket
 import sys
@@ -19,6 +20,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
+
+if sys.platform == "win32":
+    import psutil
+else:
+    import fcntl
+    import resource
 
 __all__: list[str] = []
 
@@ -55,6 +62,8 @@ def boottime() -> float:
     Unlike ``time.monotonic``, this includes time spent suspended. A laptop that wakes up must not continue tasks that
     have since been reassigned.
     """
+    if sys.platform == "win32":
+        return time.monotonic()  # it keeps running during sleep
     # On macOS, CLOCK_MONOTONIC keeps running during sleep.
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
@@ -124,9 +133,12 @@ def _read_count(environment: Mapping[str, str], name: str) -> int:
 
 def choose_cpus(count: int, seed: int) -> frozenset[int] | None:
     """Return some of the processors that this process may use, or None if the system has no CPU affinity."""
-    if not _IS_LINUX:
+    if sys.platform == "win32":
+        cpus = sorted(psutil.Process().cpu_affinity(), reverse=True)
+    elif _IS_LINUX:
+        cpus = sorted(os.sched_getaffinity(0), reverse=True)
+    else:
         return None
-    cpus = sorted(os.sched_getaffinity(0), reverse=True)
     start = seed % max(1, len(cpus) // count) * count
     return frozenset(cpus[start : start + count])
 
@@ -134,6 +146,9 @@ def choose_cpus(count: int, seed: int) -> frozenset[int] | None:
 def confine_to_cpus(pids: Iterable[int], cpus: frozenset[int]) -> None:
     """Keep every thread of some processes, and what they start later, on the processors from ``choose_cpus``."""
     for pid in pids:
+        if sys.platform == "win32":
+            psutil.Process(pid).cpu_affinity(sorted(cpus))
+            continue
         with contextlib.suppress(OSError):  # it has exited
             for thread in map(int, os.listdir(f"/proc/{pid}/task")):
                 if not os.sched_getaffinity(thread) <= cpus:
@@ -148,6 +163,8 @@ def read_cpu_quota(filesystem: Path = Path("/")) -> float | None:
 
 def read_memory_limit(filesystem: Path = Path("/")) -> int:
     """Return the bytes of memory that this process and its children may use, given its group and its batch job."""
+    if sys.platform == "win32":
+        return int(psutil.virtual_memory().total)
     limits = _read_group_limits(filesystem, "memory", ["memory.max"], ["memory.limit_in_bytes"])
     installed_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     allocated_bytes = read_allocated_memory(os.environ) or installed_bytes
@@ -177,6 +194,18 @@ def _read_group_limits(filesystem: Path, controller: str, v2_names: list[str], v
                 if len(numbers) >= len(v1_names) and numbers[0] > 0:  # version 1 has -1 for no quota
                     limits.append(numbers)
     return limits
+
+
+def list_gpu_devices(filesystem: Path = Path("/")) -> list[Path]:
+    """Return the device files that CUDA needs. WSL has a single one for all GPUs."""
+    return [*filesystem.glob("dev/nvidia*"), *filesystem.glob("dev/dxg")]
+
+
+def count_gpus(filesystem: Path = Path("/")) -> int:
+    """Count the NVIDIA GPUs. WSL shows only whether there is any, and has its device for other makes too."""
+    if (filesystem / "dev/dxg").exists() and (filesystem / "usr/lib/wsl/lib/libcuda.so.1").exists():
+        return 1
+    return len(list(filesystem.glob("dev/nvidia[0-9]*")))
 
 
 def set_tcp_cork(connection: Any, *, is_corked: bool) -> None:
@@ -332,8 +361,6 @@ def exit_with_parent(parent_pid: int) -> None:
 
 def kill_group_on_close(pipe: int) -> None:
     """Kill this process's group when the write end of a pipe closes, as it does when its owner exits for any reason."""
-    import fcntl
-
     os.set_inheritable(pipe, False)
     if _IS_LINUX:  # the kernel sends the signal, so this works even while a C extension holds the GIL
         with contextlib.suppress(OSError):  # a sandbox may not support it
@@ -364,6 +391,9 @@ def exchange_paths(first: str, second: str) -> bool:
 
 def rename_exclusively(source: str, target: str) -> None:
     """Rename a file, or raise ``FileExistsError``."""
+    if sys.platform == "win32":
+        os.rename(source, target)  # it never replaces a file
+        return
     if _rename(source, target, _RENAME_NOREPLACE):
         return
     try:

@@ -6,9 +6,9 @@ import contextlib
 import functools
 import hashlib
 import os
-import posix  # a recorder wraps the functions of os
 import shutil
 import stat
+import sys
 import time
 from collections.abc import Iterable
 from pathlib import Path
@@ -17,6 +17,11 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 from swarm.process.xdg import get_xdg_home
+
+if sys.platform == "win32":
+    import os as posix
+else:
+    import posix  # a recorder wraps the functions of os
 
 __all__: list[str] = []
 
@@ -200,8 +205,7 @@ def _compute_limit(used_bytes: int) -> int:
 
 def _compute_default_limit(directory: str | Path, used_bytes: int) -> int:
     with contextlib.suppress(OSError):
-        disk = os.statvfs(directory)
-        return min(_DEFAULT_LIMIT_BYTES, int((disk.f_bavail * disk.f_frsize + used_bytes) * _MAX_DISK_SHARE))
+        return min(_DEFAULT_LIMIT_BYTES, int((shutil.disk_usage(directory).free + used_bytes) * _MAX_DISK_SHARE))
     return _DEFAULT_LIMIT_BYTES
 
 
@@ -222,8 +226,9 @@ def _read_time(path: Path) -> float:
 
 def delete_tree(directory: Path) -> None:
     """Delete as much as possible of a directory that may have read-only subdirectories."""
-    for parent, names, _ in os.walk(directory):
-        for name in names:
+    for parent, names, files in os.walk(directory):
+        # Windows cannot delete a read-only file.
+        for name in names + files if sys.platform == "win32" else names:
             path = os.path.join(parent, name)
             if not os.path.islink(path):
                 with contextlib.suppress(OSError):

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final, TextIO, cast
 
 from swarm.formatting.terminal import EscapedStream, escape_line, escape_text, fit, measure_width, unwrap
+from swarm.process.portable import can_redraw
 
 __all__: list[str] = []
 
@@ -55,12 +56,11 @@ class Screen:
             self._stream.flush()
 
     def _can_redraw(self) -> bool:
-        """Return False on a dumb terminal, and in a background job, which would overwrite the shell's prompt."""
         if os.environ.get("TERM") == "dumb":
             return False
         try:
-            return os.tcgetpgrp(self._stream.fileno()) == os.getpgrp()
-        except OSError:  # not the controlling terminal
+            return can_redraw(self._stream.fileno())
+        except OSError:  # it is not the controlling terminal, or has no descriptor
             return True
 
 

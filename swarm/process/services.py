@@ -1,4 +1,4 @@
-"""Services of the current user, under systemd or launchd."""
+"""Services of the current user, under systemd or launchd. ``logon`` has those of Windows."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import getpass
 import os
 import plistlib
 import subprocess
-import sys
 import time
 import unicodedata
 from collections.abc import Mapping
@@ -194,10 +193,6 @@ class Launchd:
 
     def describe_start(self) -> str:
         return "It runs while you are logged in."
-
-
-def choose_supervisor(name: str) -> Supervisor:
-    return Launchd(name) if sys.platform == "darwin" else Systemd(name, os.environ)
 
 
 def _escape_specifiers(text: str) -> str:

@@ -5,10 +5,25 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import sys
+from collections.abc import Iterator
 
 import psutil
 
 __all__: list[str] = []
+
+
+@contextlib.contextmanager
+def handle_suspension() -> Iterator[None]:
+    """Make Ctrl-Z stop this process's descendants too. Windows cannot suspend a program."""
+    if sys.platform == "win32":
+        yield
+        return
+    previous = signal.signal(signal.SIGTSTP, suspend_with_descendants)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTSTP, previous)
 
 
 def suspend_with_descendants(_number: int, _frame: object) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, Literal
 
@@ -13,6 +14,15 @@ __all__: list[str] = []
 
 _Kind = Literal["cache", "config", "data", "state"]
 _DEFAULTS: Final = {"cache": "~/.cache", "config": "~/.config", "data": "~/.local/share", "state": "~/.local/state"}
+
+
+def locate_default_data_home() -> str:
+    """Return the directory for data if ``XDG_DATA_HOME`` is not set. It may begin with a tilde."""
+    if sys.platform == "win32":
+        import platformdirs
+
+        return platformdirs.user_data_dir()
+    return _DEFAULTS["data"]
 
 
 def locate_xdg_home(kind: _Kind, environment: Mapping[str, str] = os.environ) -> str:

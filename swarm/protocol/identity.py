@@ -1,17 +1,15 @@
 """A node's keys on disk: an Ethereum key that identifies the worker, and a libp2p key for its peer.
 
 Each data directory is one *instance*. It is locked while in use, so that two processes never hold leases under the same
-identity. The directory has mode 0700, and its files have mode 0600 and are written atomically. Secrets are excluded
+identity. Only their owner has access to the directory and its files, which are written atomically. Secrets are excluded
 from ``repr``.
 """
 
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import secrets
-import stat
 import tempfile
 import uuid
 from collections.abc import Iterator
@@ -23,6 +21,15 @@ import msgspec
 
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.model import Address
+from swarm.process.portable import (
+    OPEN_EXACTLY,
+    advise_if_exposed,
+    lock_file,
+    make_directory_private,
+    make_new_file_private,
+    replace_file,
+    sync_directory,
+)
 from swarm.protocol.signing import address_of, peer_id_from_seed
 
 __all__ = [
@@ -102,19 +109,17 @@ def lock_directory(directory: Path) -> Iterator[Path]:
     """
     _prepare_directory(directory)
     path = directory / LOCK_FILE
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, _PRIVATE_FILE)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | OPEN_EXACTLY, _PRIVATE_FILE)
     try:
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.pread(descriptor, 32, 0).decode(errors="replace").strip()
+        if not lock_file(descriptor):
+            holder = os.read(descriptor, 32).decode(errors="replace").strip()
             raise DirectoryLocked(
                 f"{directory} is used by another process" + (f" (pid {holder})" if holder else ""),
                 hint="stop that process, or choose another directory with --data",
-            ) from None
+            )
         os.ftruncate(descriptor, 0)
         with contextlib.suppress(OSError):  # the PID is only used in the message above, and the disk may be full
-            os.pwrite(descriptor, f"{os.getpid()}\n".encode(), 0)
+            os.write(descriptor, f"{os.getpid()}\n".encode())
         yield directory
     finally:
         os.close(descriptor)
@@ -123,16 +128,13 @@ def lock_directory(directory: Path) -> Iterator[Path]:
 def is_locked(directory: Path) -> bool:
     """Return whether a process is using a data directory."""
     try:
-        descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        descriptor = os.open(directory / LOCK_FILE, os.O_RDONLY | OPEN_EXACTLY)
     except FileNotFoundError:
         return False
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return True
+        return not lock_file(descriptor, is_shared=True)
     finally:
         os.close(descriptor)
-    return False
 
 
 def _prepare_directory(directory: Path) -> None:
@@ -145,8 +147,7 @@ def _prepare_directory(directory: Path) -> None:
                 f"{directory} is not empty and is not a swarm data directory",
                 hint="choose an empty or new directory with --data",
             )
-        if stat.S_IMODE(directory.stat().st_mode) != _PRIVATE_DIRECTORY:
-            directory.chmod(_PRIVATE_DIRECTORY)
+        make_directory_private(directory)
     except OSError as exc:
         raise ConfigurationError(
             f"cannot use the data directory {directory}: {exc.strerror}", hint="choose another one with --data"
@@ -265,36 +266,33 @@ def read_private(path: Path) -> bytes | None:
         ConfigurationError: The file cannot be read, or other users have access to it.
     """
     try:
-        descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        descriptor = os.open(path, os.O_RDONLY | OPEN_EXACTLY)
     except FileNotFoundError:
         return None
     except OSError as exc:
         raise ConfigurationError(f"cannot read {path}: {exc.strerror}") from exc
     with open(descriptor, "rb") as file:
-        if stat.S_IMODE(os.fstat(descriptor).st_mode) & 0o077:
-            raise ConfigurationError(f"{path} is readable by others", hint=f"chmod 600 {path}")
+        if remedy := advise_if_exposed(path, descriptor):
+            raise ConfigurationError(f"{path} is readable by others", hint=remedy)
         return file.read()
 
 
 def write_private(path: Path, body: bytes) -> None:
-    """Write a file with mode 0600, atomically and durably. A crash leaves either the old or the new content.
+    """Write a file for its owner alone, atomically and durably. A crash leaves either the old or the new content.
 
     Raises:
         OSError: The disk is full or the directory is not writable.
     """
-    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)  # created with mode 0600
+    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with open(descriptor, "wb") as file:
+            make_new_file_private(temporary)
             file.write(body)
             file.flush()
             os.fsync(file.fileno())
-        os.replace(temporary, path)
+        replace_file(temporary, path)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(temporary)
         raise
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    sync_directory(path.parent)

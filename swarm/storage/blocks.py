@@ -20,12 +20,13 @@ from swarm.content.frames import CompressedBlock
 from swarm.content.walk import FileWalk, MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, PeerError, StoreFull
 from swarm.model import Cid
+from swarm.process.portable import sync_directory
 from swarm.storage.disk_full import is_out_of_space
 from swarm.storage.index_file import IndexFile
 from swarm.storage.legacy_blocks import LegacyBlocks, check_not_in_use, write_block_file
 from swarm.storage.pack_index import PackIndex, batched
 from swarm.storage.pack_store import ABANDONED_AFTER_S, PackStore, check_block
-from swarm.storage.packs import PACK_BYTES, PackDirectory, sync_directory
+from swarm.storage.packs import PACK_BYTES, PackDirectory
 
 __all__ = ["ABANDONED_AFTER_S", "BlockStore", "Capacity", "check_block"]
 

@@ -6,7 +6,6 @@ lost index. They are skippable frames, so ``zstd -d`` can also read a pack.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import re
@@ -20,6 +19,7 @@ from typing import Final, NamedTuple, Protocol
 from swarm.content.cid import Codec, format_cid, is_raw
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput, StoreFull
+from swarm.process.portable import delete_file, lock_file, read_range, sync_directory, unlock_file
 from swarm.storage.disk_full import DISK_FULL_ERRNOS
 
 #: The target size of a pack. It bounds the memory and the free disk space that compaction needs.
@@ -113,13 +113,13 @@ class PackDirectory:
                 yield
                 return
             with self._lock_path.open("ab", buffering=0) as file:
-                fcntl.flock(file, fcntl.LOCK_EX)
+                lock_file(file.fileno(), waits=True)
                 self._is_locked = True
                 try:
                     yield
                 finally:
                     self._is_locked = False
-                    fcntl.flock(file, fcntl.LOCK_UN)  # closing is not enough if the process has forked
+                    unlock_file(file.fileno())  # closing is not enough if the process has forked
 
     def write(self, pack: int, start: int, data: bytes) -> None:
         try:
@@ -147,16 +147,12 @@ class PackDirectory:
 
     def _read_span(self, span: Span) -> bytes | None:
         try:
-            descriptor = os.open(self._file(span.pack), os.O_RDONLY)
+            return read_range(self._file(span.pack), span.start, span.length)
         except FileNotFoundError:
             return None
-        try:
-            return os.pread(descriptor, span.length, span.start)
-        finally:
-            os.close(descriptor)
 
     def delete(self, pack: int) -> None:
-        Path(self._file(pack)).unlink(missing_ok=True)
+        delete_file(self._file(pack))
 
     def scan(self) -> list[tuple[int, int]]:
         with self.lock(), os.scandir(self.path) as files:
@@ -164,11 +160,3 @@ class PackDirectory:
 
     def _file(self, pack: int) -> str:
         return f"{self.path}/{format_pack_name(pack)}"
-
-
-def sync_directory(directory: Path) -> None:
-    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from swarm.errors import StoreFull
+from swarm.process.portable import OPEN_EXACTLY
 
 __all__ = ["Statement", "open_file", "write"]
 
@@ -67,7 +68,7 @@ def open_file(
             enough.
         autocheckpoint: Let SQLite checkpoint the WAL automatically, which delays an occasional commit.
     """
-    os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600))
+    os.close(os.open(path, os.O_RDWR | os.O_CREAT | OPEN_EXACTLY, 0o600))
     pragmas = ["journal_mode=WAL", f"synchronous={synchronous}"]
     if not autocheckpoint:
         pragmas.append("wal_autocheckpoint=0")

@@ -6,7 +6,6 @@ layered streams of anyio and trio take several.
 
 from __future__ import annotations
 
-import errno
 import itertools
 import os
 import socket
@@ -23,6 +22,7 @@ from swarm.net.byte_counts import add_transfer
 from swarm.net.error_text import reason_of
 from swarm.net.interfaces import lacks_family
 from swarm.process.platform import disable_delayed_ack
+from swarm.process.portable import CONNECTION_IN_PROGRESS
 from swarm.web.capture import HostUnreachable, MissingAddressFamily, TaskFailed
 
 __all__: list[str] = []
@@ -188,7 +188,7 @@ async def _open_socket(address: str, port: int) -> socket.socket:
         sock.setblocking(False)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         error_code = sock.connect_ex((address, port))
-        if error_code == errno.EINPROGRESS:
+        if error_code == CONNECTION_IN_PROGRESS:
             await anyio.wait_writable(sock)
             error_code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error_code:

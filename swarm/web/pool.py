@@ -6,13 +6,13 @@ The pool never limits or delays requests: the scheduler decides how many are in 
 from __future__ import annotations
 
 import contextlib
-import resource
 from collections.abc import AsyncIterator, Callable, Hashable, Iterator
 from typing import Final
 
 import anyio
 from cachetools import TTLCache
 
+from swarm.process.descriptors import read_descriptor_limit
 from swarm.web.connection import Connection
 
 __all__: list[str] = []
@@ -134,5 +134,5 @@ async def open_pool() -> AsyncIterator[ConnectionPool]:
 
 def limit_to_descriptors(connections: int) -> int:
     """Limit a number of connections to a quarter of the process's file descriptors."""
-    descriptors, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return connections if descriptors == resource.RLIM_INFINITY else min(connections, descriptors // 4)
+    descriptors = read_descriptor_limit()
+    return connections if descriptors is None else min(connections, descriptors // 4)

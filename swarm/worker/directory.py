@@ -25,6 +25,7 @@ HOST_FILE: Final = "host.json"
 #: Any other type of file system may be mounted by several hosts.
 _LOCAL_FILE_SYSTEMS: Final = frozenset(
     {"apfs", "bcachefs", "btrfs", "ecryptfs", "ext2", "ext3", "ext4", "f2fs", "hfs", "overlay", "tmpfs", "xfs", "zfs"}
+    | {"NTFS", "ReFS"}
 )
 _CONTAINER_FILES: Final = ("/.dockerenv", "/run/.containerenv")
 

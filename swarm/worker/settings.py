@@ -13,6 +13,7 @@ from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.hours import Hours, parse_window
 from swarm.net.bind import Bind, parse_bind
 from swarm.process.settings import amount_wei, bytes_size, choice, count, directory, duration_s, setting, switch, text
+from swarm.process.xdg import locate_default_data_home
 
 if TYPE_CHECKING:
     from swarm.wire.workers import TaskFilter
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 ROOT_PREFIX: Final = "SWARM_ROOT_"
 #: Less than the 10 s after which Docker kills a container that it is stopping.
 DEFAULT_GRACE_S: Final = 8.0
-DEFAULT_DATA: Final = Path("~/.local/share/task-swarm/worker")  # expanded when it is used
+DEFAULT_DATA: Final = Path(locate_default_data_home(), "task-swarm", "worker")  # expanded when it is used
 #: The worker takes no tasks while this file is in its data directory.
 PAUSE_FILE: Final = "paused"
 #: With this file as well, it releases the tasks that it holds.

@@ -22,8 +22,10 @@ from swarm.net.certificates import write_ca_bundle
 from swarm.process.browser import find_browser
 from swarm.process.exception_groups import single_exception
 from swarm.process.extras import explain_missing_libp2p
+from swarm.process.fast_import import WSL_ADVICE
+from swarm.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.process.sd_notify import notify_ready
-from swarm.process.suspension import suspend_with_descendants
+from swarm.process.suspension import handle_suspension
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, is_address, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
@@ -100,7 +102,7 @@ def start(
             parser_process = None  # a later attempt starts its own
 
     with ExitStack() as stack:
-        stack.callback(signal.signal, signal.SIGTSTP, signal.signal(signal.SIGTSTP, suspend_with_descendants))
+        stack.enter_context(handle_suspension())
         directory = _lock(settings.data.expanduser(), stack, is_default=is_default_data)
         settings = attrs.evolve(settings, data=directory)
         if options is not None:
@@ -150,6 +152,7 @@ def _restore_payout(settings: WorkerSettings, identity: Identity) -> WorkerSetti
 
 def _validate_settings(settings: WorkerSettings) -> None:
     """Reject invalid settings before the worker contacts a root."""
+    check_platform(settings)
     if settings.payout is not None and not is_address(settings.payout):
         raise ConfigurationError(
             f"--payout: {settings.payout} is not a checksummed Ethereum address",
@@ -168,6 +171,18 @@ def _validate_settings(settings: WorkerSettings) -> None:
         program = find_browser(settings.browser)
         if settings.check_browser:  # otherwise the worker would take tasks only to fail them
             verify_browser(program)
+
+
+def check_platform(settings: WorkerSettings) -> None:
+    """Reject the options that need Unix."""
+    needs_unix = {
+        "--accept-code": settings.runs_sent_code,
+        "--tasks": settings.tasks,
+        "--render": settings.render,
+    }
+    for option, is_given in needs_unix.items():
+        if IS_WINDOWS and is_given:
+            raise ConfigurationError(f"{option} needs Linux; {WSL_ADVICE}")
 
 
 def _trust_in_uploads(ca_file: Path, bundle: Path) -> None:
@@ -198,8 +213,8 @@ async def _run(
         notify_ready()
 
     numbers = [signal.SIGINT, signal.SIGTERM]
-    if signal.getsignal(signal.SIGHUP) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
-        numbers.append(signal.SIGHUP)
+    if signal.getsignal(HANGUP_SIGNAL) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
+        numbers.append(HANGUP_SIGNAL)
     with trio.open_signal_receiver(*numbers) as signals:
         try:
             async with trio.open_nursery() as nursery:

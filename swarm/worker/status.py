@@ -13,6 +13,7 @@ import msgspec
 import trio
 
 from swarm import __version__
+from swarm.process.portable import replace_file
 
 __all__: list[str] = []
 
@@ -177,7 +178,7 @@ class StatusReporter:
         try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(msgspec.json.encode(status))
-            temporary.replace(self._path)
+            replace_file(temporary, self._path)
         except OSError:
             with contextlib.suppress(OSError):
                 self._path.unlink()  # an outdated status would look current

@@ -50,7 +50,7 @@ def test_root_and_worker_run_without_libp2p_and_explain_how_to_add_it(scene: Sce
         assert f"run: {format_libp2p_install()}" in program.log.read_text()
 
 
-@pytest.mark.parametrize("program", MAIN)
+@pytest.mark.parametrize("program", ["swarm", "swarm-root"])
 def test_windows_users_are_pointed_to_wsl(program: str) -> None:
     code = f"""
 import sys

@@ -180,13 +180,14 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
     import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start")
-    if settings.runs_sent_code:
-        import_lean("swarm.worker.code.executor")  # preload while waiting for the link
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
-    from swarm.worker.start import start
+    from swarm.worker.start import check_platform, start
 
+    check_platform(settings)
+    if settings.runs_sent_code:
+        import_lean("swarm.worker.code.executor")  # preload while waiting for the link
     say: Callable[[str], None] = _echo_if_possible
     show_status = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
@@ -243,7 +244,7 @@ def _hide(parameter: click.Parameter) -> click.Parameter:
     context_settings={"help_option_names": ["-h", "--help"]},
 )
 def install_service(link: str | None, **options: Any) -> None:
-    """Join a swarm, and keep the worker running as a service of the current user, under systemd or launchd.
+    """Join a swarm, and keep the worker running as a service of the current user, on Linux, macOS or Windows.
 
     It takes the LINK and all the options that swarm-worker --help lists. The service runs in the current directory. To
     change its options, run this command again with all of them.
@@ -288,7 +289,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
     if arguments is None:
         fork_if_init()
-        configure_process()
+        configure_process(supports_windows=True)
     args = list(sys.argv[1:] if arguments is None else arguments)
     command, name = worker, "swarm-worker"
     if args and args[0] in COMMANDS:  # a link is a URL, so it cannot be mistaken for a command

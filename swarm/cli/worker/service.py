@@ -22,8 +22,9 @@ from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
-from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor, choose_supervisor
+from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
+from swarm.process.supervisors import choose_supervisor
 from swarm.protocol.identity import is_locked, write_private
 from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings

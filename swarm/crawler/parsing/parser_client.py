@@ -9,12 +9,11 @@ import contextlib
 import io
 import math
 import os
-import socket
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from functools import cache, partial
 from pathlib import Path
-from subprocess import DEVNULL, PIPE, Popen, TimeoutExpired, run
+from subprocess import DEVNULL, PIPE, TimeoutExpired, run
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, get_type_hints
 
@@ -24,6 +23,7 @@ import orjson
 import structlog
 
 import swarm
+from swarm.process.connected import start_connected
 from swarm.process.frames import LENGTHS, encode_frame, read_frame
 from swarm.process.platform import read_resident_bytes, schedule_as_batch
 
@@ -53,6 +53,8 @@ _STARTUP_VARIABLES: Final = (
     "PYTHONNOUSERSITE",
     "PYTHONUSERBASE",
     "HOME",  # the default base of ``pip install --user``
+    "SYSTEMROOT",  # Windows finds its own libraries with it
+    "APPDATA",  # the base of ``pip install --user`` on Windows
 )
 _ALLOCATOR_SETTINGS: Final = {
     # By default, glibc can return a tree's memory to the system after each page, and fault it in again for the next.
@@ -149,22 +151,10 @@ class ParserProcess:
     """
 
     def __init__(self, *, niceness: int | None = None) -> None:
-        self._socket, child = socket.socketpair()
+        # The parser does not receive Ctrl-C, so the parent can finish its pages.
+        self._process, self._socket = start_connected(_COMMAND, _build_environment(), niceness=niceness)
         self._socket.setblocking(False)
-        with child:
-            # In its own session the parser does not receive Ctrl-C, so the parent can finish its pages.
-            self._process = Popen(
-                _COMMAND,
-                stdin=child.fileno(),
-                stdout=child.fileno(),
-                stderr=DEVNULL,
-                env=_build_environment(),
-                start_new_session=True,
-            )
         schedule_as_batch(self._process.pid)  # otherwise it preempts its parent on every request
-        if niceness is not None:
-            with contextlib.suppress(ProcessLookupError, PermissionError):
-                os.setpriority(os.PRIO_PROCESS, self._process.pid, niceness)
         #: The requests that await a response, oldest first.
         self._queue: list[_Request] = []
         self._outgoing = bytearray()

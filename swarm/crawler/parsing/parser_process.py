@@ -1,8 +1,8 @@
 """The parser subprocess: ``python -m swarm.crawler.parsing.parser_process``.
 
 Pages and selectors are both untrusted, and either can make libxml2 exhaust CPU or memory. They are therefore handled in
-a separate process that has resource limits and can be killed. It inherits no environment, cannot write files, and exits
-when stdin closes. Imports are kept small so that it starts quickly.
+a separate process that has resource limits and can be killed. It inherits no environment, cannot write files on Unix,
+and exits when stdin closes. Imports are kept small so that it starts quickly.
 
 Requests and responses are frames (``swarm.process.frames``) with a JSON head. A request's head holds the
 arguments of ``swarm.crawler.extract.parse.extract``, and its body is the page. Optional keys are ``schema``, to
@@ -15,10 +15,8 @@ A request with ``values`` only checks that those occur in the page. Its response
 
 from __future__ import annotations
 
-import contextlib
 import importlib
 import io
-import resource
 import signal
 import sys
 from collections.abc import Iterable, Mapping
@@ -37,6 +35,7 @@ from swarm.crawler.extract.parse import is_found, open_page, open_response, reco
 from swarm.errors import MalformedInput
 from swarm.process.fast_import import import_lean
 from swarm.process.frames import encode_frame, read_frame
+from swarm.process.portable import confine_process, exit_after
 from swarm.web.encodings import DetectorMissing, encoding_of
 
 if TYPE_CHECKING:
@@ -44,7 +43,7 @@ if TYPE_CHECKING:
 
 #: A tree can be 200 times the size of its page. A page that needs more than this fails.
 MAX_MEMORY_BYTES: Final = 2 * 1024 * 1024 * 1024
-#: SIGALRM kills a stuck process after this long, in case its parent has died.
+#: A stuck process ends after this long, in case its parent has died.
 WATCHDOG_S: Final = 120
 
 
@@ -55,9 +54,8 @@ def main() -> None:
         "swarm.crawler.extract.fields", "swarm.crawler.extract.links", "swarm.crawler.extract.unread"
     )  # while the first page is being downloaded
     while (frame := read_frame(sys.stdin.buffer)) is not None:
-        signal.alarm(WATCHDOG_S)
-        head, body = _parse(*frame)
-        signal.alarm(0)
+        with exit_after(WATCHDOG_S):
+            head, body = _parse(*frame)
         sys.stdout.buffer.write(encode_frame(head, body))
         sys.stdout.buffer.flush()
 
@@ -138,13 +136,7 @@ def _build_json_page(text: str, next_urls: Iterable[str]) -> HtmlPage:
 def _set_limits() -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # the worker drains first, then closes stdin
-    for limit, value in (
-        (resource.RLIMIT_AS, MAX_MEMORY_BYTES),
-        (resource.RLIMIT_FSIZE, 0),
-        (resource.RLIMIT_CORE, 0),
-    ):
-        with contextlib.suppress(ValueError, OSError):  # a lower limit is already set
-            resource.setrlimit(limit, (value, value))
+    confine_process(MAX_MEMORY_BYTES)
 
 
 if __name__ == "__main__":

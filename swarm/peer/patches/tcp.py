@@ -14,6 +14,7 @@ from libp2p.security.pnet.psk_conn import PskConn
 from libp2p.transport.tcp.tcp import TCP
 
 from swarm.peer.addresses import Multiaddr, PeerAddress, parse_address
+from swarm.process.portable import list_port_sharing_options
 
 __all__: list[str] = []
 
@@ -37,8 +38,8 @@ async def open_tcp_connection(target: PeerAddress, source: PeerAddress | None = 
         return wrap_stream(await trio.open_tcp_stream(target.host, target.port), is_initiator=True)
     sock = trio.socket.socket(socket.AF_INET6 if ":" in source.host else socket.AF_INET)
     try:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        for option in list_port_sharing_options():
+            sock.setsockopt(socket.SOL_SOCKET, option, 1)
         await sock.bind((source.host, source.port))
         await sock.connect((target.host, target.port))
     except BaseException:

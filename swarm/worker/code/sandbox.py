@@ -16,6 +16,7 @@ import attrs
 from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
+from swarm.process.platform import list_gpu_devices
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
 __all__: list[str] = []
@@ -181,7 +182,7 @@ class Sandbox:
         else:
             yield from ("--ro-bind", str(_HOSTS_FILE), "/etc/hosts")
         if GPU in self.grants:
-            for device in Path("/dev").glob("nvidia*"):
+            for device in list_gpu_devices():
                 yield from ("--dev-bind", str(device), str(device))
 
     def _mount_scratch(self, directory: PurePath) -> list[str]:

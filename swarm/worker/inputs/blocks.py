@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Final
@@ -125,7 +124,8 @@ class BlockFile:
         try:
             with self._path.open("rb", buffering=0) as file:
                 for offset in offsets:
-                    data = os.pread(file.fileno(), self.leaves[cid].size_bytes, offset)
+                    file.seek(offset)
+                    data = file.read(self.leaves[cid].size_bytes)
                     if len(data) != self.leaves[cid].size_bytes or raw_cid(data) != cid:
                         return None
         except OSError:

@@ -14,6 +14,7 @@ from swarm.content.manifest import ContentRef
 from swarm.errors import StoreFull
 from swarm.executors.base import TaskFailed
 from swarm.model import Reason
+from swarm.process.portable import OPEN_WITHOUT_WAITING
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 from swarm.worker.outbox.storage import PIECE_BYTES, Storage
 
@@ -43,7 +44,7 @@ async def store_file(storage: Storage, fence: int, path: Path, *, cuts: Sequence
 
 def _open_without_waiting(path: Path) -> BinaryIO:
     """Open a file. By default, opening a named pipe would wait for a writer."""
-    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK))
+    return open(path, "rb", opener=lambda name, flags: os.open(name, flags | OPEN_WITHOUT_WAITING))
 
 
 async def _store(storage: Storage, fence: int, file: BinaryIO, name: str, cuts: Sequence[int]) -> ContentRef:
