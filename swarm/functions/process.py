@@ -24,6 +24,7 @@ from swarm.functions.output import Capture, write_to_log
 from swarm.model import Reason
 from swarm.process.frames import LENGTHS, encode_frame
 from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
+from swarm.process.portable import HANGUP_SIGNAL
 
 __all__: list[str] = []
 
@@ -31,7 +32,7 @@ RECEIVE_BYTES: Final = 1024 * 1024
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024
 #: A batch scheduler or a shutdown sends these to every process, in any order.
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
+STOP_SIGNALS: Final = (signal.SIGTERM, HANGUP_SIGNAL)
 #: After one of them has ended a process, the failure is held for this long, in case the worker gets the signal too.
 STOP_WAIT_S: Final = 2.0
 
