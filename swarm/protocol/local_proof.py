@@ -14,9 +14,9 @@ from __future__ import annotations
 import contextlib
 import hmac
 import os
-import pwd
 import secrets
 import stat
+import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -34,6 +34,10 @@ _CONTEXT: Final = b"task-swarm local proof\0"
 
 def list_secret_directories() -> list[Path]:
     """Return this user's places for the secret. The last is for users without a writable home directory."""
+    if sys.platform == "win32":  # no root runs there
+        return []
+    import pwd
+
     user = os.geteuid()
     fallback = Path(f"/tmp/task-swarm-{user}")  # noqa: S108 -- its owner and mode are checked
     try:
