@@ -36,7 +36,12 @@ LAUNCHER: Final = "swarm-worker.cmd" if _IS_WINDOWS else "swarm-worker"
 _INTERPRETER: Final = "Scripts/python.exe" if _IS_WINDOWS else "bin/python"
 _LAUNCH: Final = "-P -m swarm.cli.worker.installed"
 #: A version must import these before it replaces the last one.
-_CHECKED_MODULES: Final = ("swarm.cli.worker.installed", "swarm.worker.start", "swarm.crawler.parsing.parser_process")
+_CHECKED_MODULES: Final = (
+    "swarm.cli.worker.installed",
+    "swarm.worker.start",
+    "swarm.crawler.parsing.parser_process",
+    "libp2p",
+)
 #: The CAs of Debian, Fedora and macOS. This Python's OpenSSL would look only in the directory where it was built.
 _CA_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
 #: The root's code, and the tests, sources and lists of hardware vendors that wheels include. They take 30 MB.
@@ -54,11 +59,16 @@ def install(home: Path, wheel: Path) -> None:
     python = Path(sys.base_prefix)
     digest = hashlib.sha256(python.name.encode() + wheel.read_bytes()).hexdigest()
     packages = home / f"packages-{digest[:12]}"
-    if not packages.exists():
+    try:
+        _check_version(packages)
+    except InstallError:  # it is new, or damaged
         print("Installing the worker's packages...", flush=True)
-        _install_packages(wheel, wheel.with_name("packages"))
-        wheel.with_name("packages").rename(packages)
-    _run("the new version does not start", "-I", "-c", f"{_activate(packages)}; import {', '.join(_CHECKED_MODULES)}")
+        staged = wheel.with_name("packages")
+        _install_packages(wheel, staged)
+        _check_version(staged)
+        if packages.exists():
+            packages.rename(wheel.with_name("damaged"))
+        staged.rename(packages)
     _select(home, packages, wheel.parent)
 
 
@@ -86,6 +96,10 @@ def _install_packages(wheel: Path, target: Path) -> None:
     for pattern in _UNUSED_FILES:
         for file in list(target.rglob(pattern)):
             file.unlink()
+
+
+def _check_version(packages: Path) -> None:
+    _run("the new version does not start", "-I", "-c", f"{_activate(packages)}; import {', '.join(_CHECKED_MODULES)}")
 
 
 def _find_pip() -> Path:

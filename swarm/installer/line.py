@@ -52,7 +52,7 @@ def format_line(kind: Shell, sha256: str, url: str, link: str) -> str:
         "$h = Get-FileHash -InputStream ([IO.MemoryStream][Text.Encoding]::UTF8.GetBytes($s)); "
         f"if ($h.Hash -ne '{sha256}') {{ throw '{_MISMATCH}' }}; & ([scriptblock]::Create($s)) @args"
     )
-    return f"& {{ {program} }} {_quote_for_powershell(url)} {_quote_for_powershell(link)}"
+    return f"& {{ {program} }} {quote_for_powershell(url)} {quote_for_powershell(link)}"
 
 
 def build_signed_data(script: bytes) -> bytes:
@@ -66,5 +66,5 @@ def _quote_for_sh(word: str) -> str:
     return f"'{word}'" if quoted == word else quoted
 
 
-def _quote_for_powershell(word: str) -> str:
+def quote_for_powershell(word: str) -> str:
     return "'" + _POWERSHELL_QUOTES.sub(r"\g<0>\g<0>", word) + "'"

@@ -20,7 +20,10 @@ from swarm.cli.worker import program
 from swarm.cli.worker.options import load_settings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting import shell
+from swarm.installer.line import quote_for_powershell
 from swarm.process.command_line import print_error
+from swarm.process.fast_import import configure_process
+from swarm.process.init import fork_if_init
 
 __all__: list[str] = []
 
@@ -53,11 +56,9 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     A line without options keeps those of the last run, unless it is for another swarm.
     """
     from swarm.cli.worker.service import find_supervisor
-    from swarm.installer.install import LAUNCHER
 
-    launcher = str(home / LAUNCHER)
     click.echo(f"Installed version {__version__}. Wherever swarm-worker is mentioned, run:")
-    click.echo(f"  {launcher if os.name == 'nt' else shell.quote(launcher)}")
+    click.echo(f"  {_format_launcher(home)}")
     if importlib.util.find_spec("uv") is not None:
         _install_uv()  # its locked version may have changed
     given = [argument for argument in arguments if argument != _SERVICE_OPTION]
@@ -84,6 +85,13 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     return [_SERVICE_COMMAND, *given] if has_service or _SERVICE_OPTION in arguments else given
 
 
+def _format_launcher(home: Path) -> str:
+    from swarm.installer.install import LAUNCHER
+
+    launcher = str(home / LAUNCHER)
+    return f"& {quote_for_powershell(launcher)}" if os.name == "nt" else shell.quote(launcher)
+
+
 def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]] | None:
     """Return the link and the options, or None if ``swarm-worker`` will reject them or only print its help."""
     if {"-h", "--help", "--version"} & set(arguments):
@@ -108,7 +116,12 @@ def _read_last_options(directory: Path) -> list[str]:
     """Return the options of the last run. Secrets were not saved, so the worker reports those as missing."""
     from swarm.worker.last_run import read_options
 
-    return [word for text in read_options(directory).values() if not text.endswith("=…") for word in shlex.split(text)]
+    arguments = []
+    for text in read_options(directory).values():
+        words = shlex.split(text)
+        if shell.join(words) == text:  # neither a secret's placeholder, nor quoting that shlex misreads
+            arguments += words
+    return arguments
 
 
 def _remove_old_versions(home: Path) -> None:
@@ -145,6 +158,8 @@ def _install_uv() -> None:
 
 
 def main() -> int:
+    fork_if_init()
+    configure_process(supports_windows=True)
     arguments: list[str] | None = sys.argv[1:]
     try:
         if sys.argv[1:2] == [_AFTER_INSTALL]:
@@ -159,8 +174,7 @@ def main() -> int:
         return program.exit_code(exc)
     except KeyboardInterrupt:
         return 130
-    sys.argv[1:] = arguments
-    code = program.main()
+    code = program.main(arguments)
     if code == program.EXIT_VERSION and (parsed := _parse(arguments)) is not None:
         from swarm.worker.upgrade_notice import describe_upgrade
 

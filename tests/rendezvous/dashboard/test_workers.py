@@ -31,6 +31,7 @@ def create_link(dashboard: Page) -> str:
     dashboard.get_by_role("button", name="Create join link").click()
     program, link, option = shlex.split(dashboard.locator("#join").inner_text())
     assert (program, option) == ("swarm-worker", "--accept-code")
+    assert shlex.split(dashboard.locator("#line-sh").inner_text())[-1] == link
     return link
 
 
@@ -57,6 +58,8 @@ def test_join_page_completes_the_command_only_for_a_valid_link(visitor: Page, ro
         assert accessibility_problems(visitor, path) == []
         expect(visitor.locator("#join")).to_have_text(f"swarm-worker '{root.url}{path}' --accept-code")
         expect(visitor.locator("#join-tasks")).to_have_text(f"swarm-worker '{root.url}{path}' --tasks words")
+        for line in ("#line-sh", "#line-ps1"):
+            expect(visitor.locator(line)).to_contain_text(f" '{root.url}' '{root.url}{path}'")
         expect(visitor.locator("#install")).to_contain_text(f"'{root.url}/wheels/task_swarm-")
         expect(visitor.get_by_text("with the full join link")).to_be_hidden()
 
