@@ -25,6 +25,7 @@ class Service:
         installer: A script that installs the service for this user, and does nothing if it is installed.
         needs_root: Whether only root can use the service.
         allows_user_namespace: Whether the root of a user namespace is enough.
+        is_exhaustive: Whether only ``exhaustive`` tests use it, so that CI does not install it.
     """
 
     description: str
@@ -32,6 +33,7 @@ class Service:
     installer: str | None = None
     needs_root: bool = False
     allows_user_namespace: bool = False
+    is_exhaustive: bool = False
 
     def list_missing_packages(self) -> list[str]:
         return [package for program, package in self.programs.items() if not _is_installed(program)]
@@ -49,6 +51,15 @@ class Service:
 
 #: Each name is also a marker of pytest.
 SERVICES: Final = {
+    "arm": Service(
+        "QEMU and Python for 64-bit Arm",
+        {
+            "qemu-aarch64-static": "qemu-user-static",
+            "/usr/aarch64-linux-gnu/lib/ld-linux-aarch64.so.1": "libc6-arm64-cross",
+        },
+        installer="scripts/dev/arm",
+        is_exhaustive=True,
+    ),
     "bindfs": Service("bindfs, which imitates the caches of a network file system", {"bindfs": "bindfs"}),
     "browser": Service("Chromium", {"chromium-headless-shell": "chromium-headless-shell"}),
     "curl": Service("curl, for the commands of the guides", {"curl": "curl"}),
@@ -56,6 +67,7 @@ SERVICES: Final = {
     "hardhat": Service("a Hardhat chain, or its npm packages", installer="scripts/contract/setup"),
     "kubo": Service("a Kubo daemon", installer="scripts/dev/kubo"),
     "locales": Service("the sources of locales", {"locale-gen": "locales"}),
+    "lsof": Service("lsof, which lists open files on a Mac", {"lsof": "lsof"}),
     "netns": Service(
         "network, mount or process namespaces",
         {"ip": "iproute2", "nft": "nftables", "unshare": "util-linux"},
@@ -75,6 +87,12 @@ SERVICES: Final = {
     "sshd": Service("hosts with an OpenSSH server", {"sshd": "openssh-server"}, needs_root=True),
     "superuser": Service("root, to act as another user", needs_root=True),
     "systemd": Service("systemd's tools, which check units", {"systemd-analyze": "systemd"}),
+    "wine": Service(
+        "Wine and Python for Windows",
+        {"wine": "wine", "/usr/lib/wine/wine64": "wine64", "x86_64-w64-mingw32-gcc": "gcc-mingw-w64-x86-64-win32"},
+        installer="scripts/dev/wine",
+        is_exhaustive=True,
+    ),
 }
 
 

@@ -28,6 +28,11 @@ OTHER_PYTHON = "3.14"
 LOCKS = ("root", "demo", "dev")
 #: The version and the binary of each conda-forge package.
 PROGRAMS = {"kubo": ("0.40.1", "ipfs"), "seaweedfs": ("4.18", "weed")}
+#: For each emulated platform: its names in conda and in uv, its interpreter, and the directory of its packages.
+EMULATED = {
+    "arm": ("linux-aarch64", "aarch64-manylinux_2_34", "bin/python", f"lib/python{PYTHONS[0]}/site-packages"),
+    "wine": ("win-64", "x86_64-pc-windows-msvc", "python.exe", "Lib/site-packages"),
+}
 #: Locks are complete. Resolving them again would reject the override of fastecdsa in pyproject.toml.
 FROM_LOCK = ("--no-deps", "--require-hashes", "-r")
 #: A file that is written last, and records what a directory was installed from.
@@ -41,7 +46,7 @@ print(sysconfig.get_config_var("WHEEL_PKG_DIR") or sysconfig.get_path("stdlib") 
 """
 CREATE_PREFIX = """
 import asyncio, os, pathlib, sys
-library, spec, prefix, cache = sys.argv[1:]
+library, spec, prefix, cache, *foreign = sys.argv[1:]
 sys.path.insert(0, library)
 sys.tracebacklimit = 0
 import rattler
@@ -49,8 +54,15 @@ import rattler
 async def create():
     client = rattler.Client([rattler.networking.RetryMiddleware()])
     gateway = rattler.Gateway(pathlib.Path(cache, "index"), client=client)
-    records = await rattler.solve(["conda-forge"], [spec], gateway, virtual_packages=rattler.VirtualPackage.detect())
-    await rattler.install(records, prefix, pathlib.Path(cache, "packages"), client=client, show_progress=False)
+    platform, system = rattler.Platform.current(), rattler.VirtualPackage.detect()
+    if foreign:
+        platform = rattler.Platform(foreign[0])
+    if platform.is_windows:
+        name, build = rattler.PackageName("__win"), rattler.BuildString("0")
+        system = [rattler.GenericVirtualPackage(name, rattler.Version("10"), build)]
+    records = await rattler.solve(["conda-forge"], [spec], gateway, [platform, "noarch"], virtual_packages=system)
+    packages = pathlib.Path(cache, "packages")
+    await rattler.install(records, prefix, packages, platform=platform, client=client, show_progress=False)
 
 asyncio.run(create())
 os._exit(0)  # do not finalize the interpreter while rattler's threads run
@@ -128,6 +140,13 @@ def find_pip(python: str | Path) -> list[str | Path]:
     return [python, "-I", wheel / "pip"]
 
 
+def use_index_of_pip(python: Path) -> None:
+    """Make uv use the package index that pip is configured for."""
+    index = os.environ.get("PIP_INDEX_URL") or read_output(python, "-m", "pip", "config", "get", "global.index-url")
+    if index:
+        os.environ["UV_DEFAULT_INDEX"] = index
+
+
 def download_pip() -> Path:
     import html
     import urllib.parse
@@ -172,9 +191,9 @@ def install_rattler() -> Path:
     return directory
 
 
-def install_from_conda(package: str, version: str, binary: Path, variable: str) -> Path:
+def install_from_conda(package: str, version: str, binary: Path, variable: str, *foreign_platform: str) -> Path:
     """Install a package so that it provides ``binary``. With ``variable``, the user can supply another."""
-    prefix = binary.parents[1]
+    prefix = binary.parent if binary.suffix == ".exe" else binary.parents[1]
     # A prefix contains its own path, so it cannot be built elsewhere and then renamed.
     incomplete = Path(f"{prefix}.incomplete")
 
@@ -185,7 +204,7 @@ def install_from_conda(package: str, version: str, binary: Path, variable: str) 
     def install() -> None:
         remedy = f"try again when conda-forge is reachable, or set {variable} to your own {binary.name} {version}"
         with step(f"{package} {version} from conda-forge", remedy):
-            arguments = (install_rattler(), f"{package}={version}", prefix, CACHE / "conda")
+            arguments = (install_rattler(), f"{package}={version}", prefix, CACHE / "conda", *foreign_platform)
             incomplete.touch()
             shutil.rmtree(prefix, ignore_errors=True)
             run(sys.executable, "-I", "-c", CREATE_PREFIX, *arguments, log=Path(f"{prefix}.log"))
@@ -223,6 +242,30 @@ def install_other_python() -> Path:
 
     ensure(wheels, lambda: read_text(wheels / "pins").split() == pins, download)
     return wheels.parent
+
+
+def install_emulated_python(name: str) -> Path:
+    """Install Python for another platform with a worker's packages, and return its prefix."""
+    platform, target, binary, packages = EMULATED[name]
+    version = PYTHONS[0]
+    prefix = CACHE / f"python-{version}-{platform}"
+    lock = "locks/root.txt"
+
+    def install() -> None:
+        native = install_python(version)
+        shutil.rmtree(prefix, ignore_errors=True)
+        install_from_conda("python", version, prefix / binary, "PYTHON", platform)
+        log = Path(f"{prefix}.log")
+        use_index_of_pip(VENV / "bin/python")
+        with step(f"the packages of {lock} for {platform}"):
+            options = ("--python", native, "--python-platform", target, "--target", prefix / packages, "--system-certs")
+            run(VENV / "bin/uv", "pip", "install", *options, *FROM_LOCK, lock, log=log)
+        # An emulator takes minutes for this. It fails for a few files that are never imported.
+        read_output(native, "-I", "-m", "compileall", "-q", "-x", "/tests?/", (prefix / packages).parent)
+        (prefix / STAMP).write_text(hash_files(lock))
+
+    ensure(prefix / packages, lambda: read_text(prefix / STAMP) == hash_files(lock), install)
+    return prefix
 
 
 # The virtual environment
@@ -278,9 +321,7 @@ def create_environment(lock: str) -> None:
             run(base, "-I", "-m", "venv", "--without-pip", VENV, log=CACHE / "venv.log")
     with step("build tools"):
         run(*find_pip(python), "install", "--no-compile", *FROM_LOCK, "locks/build.txt", log=log)
-    index = os.environ.get("PIP_INDEX_URL") or read_output(python, "-m", "pip", "config", "get", "global.index-url")
-    if index:
-        os.environ["UV_DEFAULT_INDEX"] = index
+    use_index_of_pip(python)
     os.environ.setdefault("UV_COMPILE_BYTECODE", "1")
     with step(f"the packages of locks/{lock}.txt", "try again, or see docs/installation.md if a build failed"):
         install_packages("--no-build-isolation", *FROM_LOCK, f"locks/{lock}.txt")
@@ -339,6 +380,7 @@ def install_hardhat() -> Path:
 
 
 COMMANDS: dict[str, Callable[..., Path | None]] = {
+    "emulator": install_emulated_python,
     "environment": install_environment,
     "hardhat": install_hardhat,
     "other_python": install_other_python,

@@ -38,6 +38,7 @@ STATIC_CHECKS: Final = {
 }
 CI_CHECKS: Final = {
     **STATIC_CHECKS,
+    "types on Windows": "mypy --config-file scripts/dev/mypy_windows.toml",
     "wheels": "scripts/checks/wheels",
     "contract": "scripts/contract/test",
     "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
@@ -76,11 +77,12 @@ class Plan:
     services: Sequence[str] = ()
 
 
+CI_SERVICES: Final = tuple(name for name, service in SERVICES.items() if not service.is_exhaustive)
 DEFAULT: Final = Plan(RUFF, "not long", (*BY_FILE, "--count-left-out"), ("hardhat", "kubo"))
 SELECTED: Final = Plan(RUFF | STATIC_CHECKS)
 PLANS: Final = {
     "quick": Plan(RUFF | STATIC_CHECKS, "not long and not hardhat", DEFAULT.options),
-    "long": Plan(CI_CHECKS, "long and not exhaustive", BY_GROUP, tuple(SERVICES)),
+    "long": Plan(CI_CHECKS, "long and not exhaustive", BY_GROUP, CI_SERVICES),
     "exhaustive": Plan(RELEASE_CHECKS, "exhaustive", BY_GROUP, tuple(SERVICES)),
     "all": Plan(RUFF | RELEASE_CHECKS | CI_CHECKS, "", BY_GROUP, tuple(SERVICES)),
 }

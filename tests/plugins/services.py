@@ -58,7 +58,7 @@ def list_services(item):
 def _prepare_service(name, project):
     """Install a service if that needs no privileges. Return the reason why it cannot be used, if there is one."""
     service = SERVICES[name]
-    if service.installer is not None:
+    if service.installer is not None and not service.list_missing_packages():
         done = subprocess.run([project / service.installer], capture_output=True, text=True, check=False)
         if done.returncode:
             return done.stderr.strip() or f"{service.installer} failed"
