@@ -27,7 +27,7 @@ OTHER_PYTHON = "3.14"
 #: Each lock is a superset of the previous one, so a larger environment also satisfies a smaller request.
 LOCKS = ("root", "demo", "dev")
 #: The version and the binary of each conda-forge package.
-PROGRAMS = {"kubo": ("0.40.1", "ipfs"), "seaweedfs": ("4.18", "weed")}
+PROGRAMS = {"kubo": ("0.40.1", "ipfs"), "powershell": ("7.6.6", "pwsh"), "seaweedfs": ("4.18", "weed")}
 #: For each emulated platform: its names in conda and in uv, its interpreter, and the directory of its packages.
 EMULATED = {
     "arm": ("linux-aarch64", "aarch64-manylinux_2_34", "bin/python", f"lib/python{PYTHONS[0]}/site-packages"),
