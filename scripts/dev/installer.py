@@ -249,7 +249,7 @@ def install_emulated_python(name: str) -> Path:
     platform, target, binary, packages = EMULATED[name]
     version = PYTHONS[0]
     prefix = CACHE / f"python-{version}-{platform}"
-    lock = "locks/root.txt"
+    lock = "swarm/installer/worker.txt"
 
     def install() -> None:
         native = install_python(version)

@@ -70,22 +70,22 @@ def unlock(descriptor: int) -> None:
 
 
 @functools.cache
-def _identify_user() -> Any:
+def _identify_user() -> str:
     token = win32security.OpenProcessToken(win32api.GetCurrentProcess(), win32security.TOKEN_QUERY)
-    return win32security.GetTokenInformation(token, win32security.TokenUser)[0]
+    sid, _ = win32security.GetTokenInformation(token, win32security.TokenUser)
+    return str(win32security.ConvertSidToStringSid(sid))
 
 
 def restrict_to_user(path: os.PathLike[str] | str) -> None:
-    """Replace a path's access list, including inherited entries. A directory passes the new one on to its files."""
-    inheritance = win32con.OBJECT_INHERIT_ACE | win32con.CONTAINER_INHERIT_ACE if os.path.isdir(path) else 0
-    parts = win32security.DACL_SECURITY_INFORMATION | win32security.PROTECTED_DACL_SECURITY_INFORMATION
+    """Replace a path's access list, including inherited entries. A directory passes it on to its future files."""
+    inheritance = "OICI" if os.path.isdir(path) else ""
     with _translate_errors(path):
-        entries = win32security.ACL()
-        for sid in (_identify_user(), win32security.ConvertStringSidToSid(_PRIVILEGED_SIDS[0])):
-            entries.AddAccessAllowedAceEx(win32security.ACL_REVISION, inheritance, ntsecuritycon.FILE_ALL_ACCESS, sid)
-        win32security.SetNamedSecurityInfo(
-            os.fspath(path), win32security.SE_FILE_OBJECT, parts, None, None, entries, None
+        # In SDDL: a list that is protected from inheritance, and allows the system and the user full access.
+        text = f"D:P(A;{inheritance};FA;;;SY)(A;{inheritance};FA;;;{_identify_user()})"
+        security = win32security.ConvertStringSecurityDescriptorToSecurityDescriptor(
+            text, win32security.SDDL_REVISION_1
         )
+        win32security.SetFileSecurity(os.fspath(path), win32security.DACL_SECURITY_INFORMATION, security)
 
 
 def is_restricted_to_user(path: os.PathLike[str]) -> bool:
@@ -94,7 +94,7 @@ def is_restricted_to_user(path: os.PathLike[str]) -> bool:
         entries = security.GetSecurityDescriptorDacl()
         if entries is None:  # everyone has access, as on FAT
             return False
-        trusted = (win32security.ConvertSidToStringSid(_identify_user()), *_PRIVILEGED_SIDS)
+        trusted = (_identify_user(), *_PRIVILEGED_SIDS)
         for index in range(entries.GetAceCount()):
             (kind, _), *_, sid = entries.GetAce(index)
             if kind != ntsecuritycon.ACCESS_DENIED_ACE_TYPE and win32security.ConvertSidToStringSid(sid) not in trusted:

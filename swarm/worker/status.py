@@ -198,5 +198,5 @@ def read_status(directory: Path) -> tuple[WorkerStatus, float] | None:
     path = directory / STATUS_FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=WorkerStatus), time.time() - path.stat().st_mtime
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, PermissionError, msgspec.MsgspecError):  # Windows denies access during a replacement
         return None

@@ -273,8 +273,6 @@ def test_windows_worker_finds_peers_runs_a_plugin_and_obeys_its_owner(scene, net
 
     until(lambda: {"mdns", "dht"} <= read_status(worker)["peers_found_by"].keys(), "peers by mDNS and the DHT")
     assert len(psutil.Process(worker.process.pid).cpu_affinity()) == 1
-    for path in (worker.data, worker.data / "eth.key", worker.data / "peer.key"):
-        assert not path.stat().st_mode & stat.S_IRWXO  # Wine maps the entry for Everyone to these bits
     code, output = worker.run()
     assert (code, "is used by another process" in output) == (6, True), output
 
@@ -327,7 +325,9 @@ def test_windows_service_starts_at_logon_restarts_and_stops_cleanly(scene, netwo
     complete_task()
     assert [worker["name"] for worker in root.api.workers()] == ['a "b" é']
     [home] = windows.python.parent.glob("wine/drive_c/users/*/AppData/Local/task-swarm")
-    assert (home / "worker/eth.key").exists()
+    assert home.stat().st_mode & stat.S_IROTH  # Wine maps the entry for Everyone to these bits
+    for name in ("worker", "worker/eth.key", "worker/peer.key", "services/swarm-worker.json"):
+        assert not (home / name).stat().st_mode & stat.S_IRWXO, name
     assert run(windows.command("wallet"))[0] == 0
 
     kill("swarm.cli.worker")
