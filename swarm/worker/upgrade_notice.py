@@ -32,7 +32,13 @@ async def announce_upgrade(
     """Wait until the root is newer than this worker, and say so once."""
     await joined.wait()
     while True:
-        if notice := await trio.to_thread.run_sync(describe_upgrade, directory, ca_file, abandon_on_cancel=True):
+        notice = await trio.to_thread.run_sync(
+            describe_upgrade,
+            directory,
+            ca_file,
+            abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
+        )
+        if notice:
             say(notice)
             return
         await trio.sleep(CHECK_INTERVAL_S)
