@@ -62,7 +62,7 @@ async def render_join_steps(charter: RootIdentity, link: str | None) -> str:
 {_render_command("line-ps1", lines[Shell.POWERSHELL])}</li>
 <li><b>Trust.</b> It installs the root's own copy of Task swarm, so continue only if you trust its operator. Every
 download is checked against the digest in the line.</li>
-<li><b>Options.</b> Without any, the worker only fetches web pages. Add them at the end of the line.
+<li><b>Options.</b> By default, the worker only fetches web pages. Options go at the end of the line.
 <code>--service</code> keeps the worker running in the background. <code>--accept-code</code> lets the requesters whom
 the operator has approved run their own Python code on this machine, in a sandbox without your files or network. It
 needs Linux and the <code>bubblewrap</code> package (<code>sudo apt-get install bubblewrap</code>).</li>
@@ -79,9 +79,10 @@ of its commands:
 
 
 def _render_owner_steps() -> str:
-    options = "--accept-code --cores 2 --max-memory 4GB --max-disk 5GB --monthly-traffic 50GB"
+    options = "--cores 2 --max-memory 4GB --max-disk 5GB --monthly-traffic 50GB"
     return f"""<h2>Managing the worker</h2>
-<p>The line prints the full path of <code>swarm-worker</code>, and does not add it to your <code>PATH</code>.</p>
+<p>The line does not change your <code>PATH</code>. It puts <code>swarm-worker</code> in
+<code>~/.local/share/task-swarm/worker-program</code>, or below <code>%LOCALAPPDATA%</code> on Windows.</p>
 <ul class='steps'>
 <li><b>Limits.</b> By default, the worker uses every core at low priority, and up to 10 GB of disk. Sent code gets half
 of the memory. To lend less:
@@ -89,14 +90,15 @@ of the memory. To lend less:
 <p>With <code>--crawl off</code>, it fetches no web pages. <code>swarm-worker status</code> shows what is running, and
 for whom. If the swarm pays, <code>--min-wage 0.001eth</code> sets the lowest reward per core-hour.</p></li>
 <li><b>The service.</b> To keep it running in the background, stop it with Ctrl-C, and pass the same options to:
-{_render_command("service", "swarm-worker install-service 'LINK' --accept-code")}</li>
+{_render_command("service", "swarm-worker install-service 'LINK'")}</li>
 <li><b>Pausing.</b> This frees the machine at once, until you run <code>swarm-worker resume</code>. Without
 <code>--now</code>, running tasks finish first.
 {_render_command("pause", "swarm-worker pause --now")}</li>
 <li><b>Upgrading.</b> Stop the worker unless it is a service, and run this page's current line. The worker keeps its
 keys and options.</li>
 <li><b>Removal.</b> This removes what the line has installed. It keeps the worker's keys, and warns if they hold ether:
-{_render_command("remove", "swarm-worker uninstall")}</li>
+{_render_command("remove", "swarm-worker uninstall")}
+<p>If you installed with uv, repeat that step to upgrade, and delete <code>{_ENVIRONMENT}</code> to remove it.</p></li>
 </ul>"""
 
 

@@ -22,6 +22,7 @@ import shutil
 import subprocess
 import sys
 import sysconfig
+import time
 import venv
 import zipfile
 from pathlib import Path
@@ -48,6 +49,10 @@ _CA_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/
 _UNUSED_DIRECTORIES: Final = ("bin", "rendezvous", "*/tests", "Crypto/SelfTest")
 _UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx", "netaddr/eui/*.txt")
 _TAIL_LINES: Final = 6
+_RENAME_ATTEMPTS: Final = 10
+_SELECTION: Final = "task-swarm.pth"
+#: A copy of the selection before the last installation.
+_PREVIOUS: Final = "previous-selection"
 
 
 class InstallError(Exception):
@@ -67,8 +72,8 @@ def install(home: Path, wheel: Path) -> None:
         _install_packages(wheel, staged)
         _check_version(staged)
         if packages.exists():
-            packages.rename(wheel.with_name("damaged"))
-        staged.rename(packages)
+            _rename(packages, wheel.with_name("damaged"))
+        _rename(staged, packages)
     _select(home, packages, wheel.parent)
 
 
@@ -109,7 +114,7 @@ def _find_pip() -> Path:
 def _run(failure: str, *arguments: str | Path, environment: dict[str, str] | None = None) -> None:
     result = subprocess.run(
         [sys.executable, "-X", "utf8", *arguments],
-        env=os.environ | (environment or {}),
+        env={name: value for name, value in os.environ.items() if name != "PYTHONHOME"} | (environment or {}),
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -124,7 +129,7 @@ def _run(failure: str, *arguments: str | Path, environment: dict[str, str] | Non
 def _activate(packages: Path) -> str:
     """Return one line of Python that makes a version importable. pip is there for the dependencies of --tasks."""
     line = f"import os, site, sys; site.addsitedir({str(packages)!a}); sys.path.append({str(_find_pip())!a})"
-    for bundle in filter(os.path.exists, _CA_BUNDLES):
+    if bundle := next(filter(os.path.exists, _CA_BUNDLES), None):
         return f"{line}; os.environ.setdefault('SSL_CERT_FILE', {bundle!a})"
     return line
 
@@ -136,16 +141,18 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
         venv.create(home, symlinks=not _IS_WINDOWS)
     site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(home)}))
     site_packages.mkdir(parents=True, exist_ok=True)
-    launcher = f'#!/bin/sh\nexec {shlex.quote(str(interpreter))} {_LAUNCH} "$@"\n'
+    launcher = f'#!/bin/sh\nunset PYTHONHOME\nexec {shlex.quote(str(interpreter))} {_LAUNCH} "$@"\n'
     if _IS_WINDOWS:
         launcher = f'@"%~dp0Scripts\\python.exe" {_LAUNCH} %*\n'
     settings = {"home": Path(sys.executable).parent, "include-system-site-packages": "false"}
     settings["version"] = platform.python_version()
     texts = {
-        site_packages / "task-swarm.pth": f"{_activate(packages)}\n",
+        site_packages / _SELECTION: f"{_activate(packages)}\n",
         home / "pyvenv.cfg": "".join(f"{name} = {value}\n" for name, value in settings.items()),
         home / LAUNCHER: launcher,
     }
+    if (site_packages / _SELECTION).exists():
+        texts[home / _PREVIOUS] = (site_packages / _SELECTION).read_text(encoding="utf-8")
     paths = list(texts)
     for path, text in texts.items():
         (temporary / path.name).write_text(text, encoding="utf-8")
@@ -154,7 +161,27 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
         (temporary / interpreter.name).symlink_to(sys.executable)
         paths.insert(-1, interpreter)
     for path in paths:
-        (temporary / path.name).replace(path)
+        _rename(temporary / path.name, path)
+
+
+def select_previous_version(home: Path) -> bool:
+    """Undo the last upgrade, and return whether there was one."""
+    if not (home / _PREVIOUS).exists():
+        return False
+    _rename(home / _PREVIOUS, Path(sysconfig.get_path("purelib"), _SELECTION))
+    return True
+
+
+def _rename(source: Path, target: Path) -> None:
+    """Windows refuses while a virus scanner has a file open."""
+    for _ in range(_RENAME_ATTEMPTS if _IS_WINDOWS else 0):
+        try:
+            source.replace(target)
+        except PermissionError:
+            time.sleep(1)
+        else:
+            return
+    source.replace(target)
 
 
 def main() -> None:

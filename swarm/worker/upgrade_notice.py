@@ -15,8 +15,11 @@ from swarm.api.address import add_key_id, is_https
 from swarm.api.credentials import read_membership, read_settings
 from swarm.api.http import ApiHttp
 from swarm.errors import SwarmError
-from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line
+from swarm.formatting import shell
+from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line, quote_for_powershell
+from swarm.process.settings import load
 from swarm.protocol.signing import JoinLink, format_join_link, verify
+from swarm.worker.settings import WorkerSettings
 
 __all__: list[str] = []
 
@@ -24,6 +27,10 @@ __all__: list[str] = []
 CHECK_INTERVAL_S: Final = 600.0
 _MAX_SCRIPT_BYTES: Final = 256 * 1024
 _TIMEOUT_S: Final = 10.0
+_ADVICE: Final = (
+    "If the one-line installer did not install this worker, the line installs a separate copy.\n"
+    "Unless the worker is a service, stop it first."
+)
 
 
 async def announce_upgrade(
@@ -60,8 +67,17 @@ def describe_upgrade(directory: Path, ca_file: Path | None) -> str | None:
     link = JoinLink(url=member.url, key_id=member.key_id, self_certified=swarm.self_certified and is_https(member.url))
     notice = f"The root runs version {version}, and this worker {__version__}."
     if line := _fetch_line(link, member.key_id, ca_file):
-        return f"{notice}\nUnless it is a service, stop it first. To upgrade, run: {line}"
+        return f"{notice}\n{_ADVICE} To upgrade, run: {line}{_format_data_option(directory)}"
     return f"{notice}\nTo upgrade, ask the operator for the line that installs a worker."
+
+
+def _format_data_option(directory: Path) -> str:
+    """Return the option without which the line would create another worker. The installer restores the others."""
+    default = load(WorkerSettings, {}, {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}).data
+    if directory.resolve() == default.expanduser().resolve():
+        return ""
+    quote = quote_for_powershell if os.name == "nt" else shell.quote
+    return f" --data {quote(str(directory.resolve()))}"
 
 
 def _is_later(version: str) -> bool:

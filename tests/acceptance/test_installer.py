@@ -211,7 +211,7 @@ def upgrade(owner: Owner, address: str) -> None:
     machine = owner.machine
     old = make_old(machine.installation)
     worker = owner.start_worker(f"{owner.launcher} {OPTIONS}")
-    line = owner.wait_for_output(worker, r"and this worker 0\.0\.1\.\n.* run: (sh -c .*)\n")[1]
+    line = owner.wait_for_output(worker, r"and this worker 0\.0\.1\.\n.*\n.* run: (sh -c .*)\n")[1]
     owner.stop_worker()
 
     (package,) = machine.index.glob("ada_url-*")
@@ -220,7 +220,7 @@ def upgrade(owner: Owner, address: str) -> None:
     output = owner.run(line, code=1)
     assert "DO NOT MATCH THE HASHES" in output
     assert "The installed worker is unchanged." in output
-    assert [*machine.installation.glob("packages-*"), *machine.installation.glob("tmp-*")] == [old]
+    assert [*machine.installation.glob("packages-*"), *machine.installation.glob("tmp")] == [old]
     assert "0.0.1" in owner.run(f"{owner.launcher} --version")
 
     package.write_bytes(original)

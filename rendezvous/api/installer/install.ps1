@@ -10,7 +10,7 @@ $options = @(for ($i = 1; $i -lt $args.Count; $i++) {
     if ($args[$i] -is [array]) { $args[$i] -join ',' } else { $args[$i].PSObject.ToString() }
 })
 $directory = [IO.Path]::Combine($env:LOCALAPPDATA, 'task-swarm', 'worker-program')
-$temporary = [IO.Path]::Combine($directory, "tmp-$PID")
+$temporary = [IO.Path]::Combine($directory, 'tmp')
 $pythonSha256 = '{{win-64}}'
 $python = [IO.Path]::Combine($directory, 'python-' + $pythonSha256.Substring(0, 12))
 
@@ -58,7 +58,11 @@ function Install-Python {
     if (Invoke-InTemporary tar.exe '-xf', 'python.tar', '-C', 'python') {
         throw "Cannot unpack Python in $directory. Free some disk space, and run the line again."
     }
-    $unpacked.MoveTo($python)
+    Remove-Item -LiteralPath $python -Recurse -Force -ErrorAction SilentlyContinue
+    for ($attempt = 1; ; $attempt++) {
+        try { $unpacked.MoveTo($python); break } catch { if ($attempt -eq 10) { throw } }
+        Start-Sleep 1  # a virus scanner may have a file open
+    }
     [IO.File]::Delete($packed)
     [IO.File]::Delete($archive)
 }
@@ -69,12 +73,13 @@ Write-Host 'The worker fetches web pages for their swarm over your connection, a
 Write-Host 'its other workers.'
 Write-Host 'Press Ctrl-C to stop. The installation needs no administrator, and goes in:'
 Write-Host "  $directory"
+if ([IO.Directory]::Exists($temporary)) { throw "Another installation is running. If it was killed, remove $temporary" }
 $isInstalled = $false
 try {
     $null = [IO.Directory]::CreateDirectory($temporary)
     $wheel = Get-Download 'the worker' '/wheels/{{wheel}}' '{{wheel}}' 'Ask the operator for a new line.'
     Assert-Digest 'the worker' $wheel '{{wheel-sha256}}'
-    if (-not [IO.Directory]::Exists($python)) { Install-Python }
+    if (-not [IO.File]::Exists([IO.Path]::Combine($python, 'python.exe'))) { Install-Python }
     $install = 'import sys; sys.path.insert(0, sys.argv[2]); from swarm.installer.install import main; main()'
     & ([IO.Path]::Combine($python, 'python.exe')) -I -X utf8 -c $install $directory $wheel
     if ($LASTEXITCODE) { throw 'The installation failed.' }

@@ -56,7 +56,8 @@ install_python() {
     gzip -dc <"$archive" | (cd "$temporary/$python_name" && tar -xof - 2>/dev/null) ||
         fail "cannot unpack Python in $home" "free some disk space, and run the line again"
     rm "$archive"
-    [ -d "$home/$python_name" ] || mv "$temporary/$python_name" "$home/" || exit
+    rm -rf "${home:?}/$python_name"
+    mv "$temporary/$python_name" "$home/" || exit
 }
 
 clean_up() {
@@ -70,6 +71,7 @@ clean_up() {
 }
 
 root=$0
+[ $# -gt 0 ] || fail "the line lacks its join link" "copy all of it, as one line"
 home=${XDG_DATA_HOME:-${HOME:?}/.local/share}/task-swarm/worker-program
 case $home in /*) ;; *) fail "HOME and XDG_DATA_HOME must be absolute paths" ;; esac
 printf '%s\n' \
@@ -84,16 +86,19 @@ for program in gzip tar; do
 done
 choose_python
 python_name=python-$(printf %.12s "$python_sha256")
-temporary=$home/tmp-$$
+# The temporary directory is also a lock, which works across the hosts that share a home.
+temporary=$home/tmp
+if ! (umask 077 && mkdir -p "$home" && mkdir "$temporary" 2>/dev/null); then
+    [ ! -d "$temporary" ] || fail "another installation is running" "if it was killed, remove $temporary"
+    fail "cannot write to $home" "free some disk space, or set XDG_DATA_HOME to another directory"
+fi
 trap clean_up EXIT
 trap 'exit 130' HUP INT TERM
-rm -rf "$temporary"
-(umask 077 && mkdir -p "$temporary") || fail "cannot write to $home" "set XDG_DATA_HOME to another directory"
 
 wheel=$temporary/{{wheel}}
 download "the worker" "/wheels/{{wheel}}" "$wheel" "ask the operator for a new line"
 verify "the worker" {{wheel-sha256}} <"$wheel"
-[ -d "$home/$python_name" ] || install_python
+"$home/$python_name/bin/python3" -I -c 'import ssl' 2>/dev/null || install_python
 "$home/$python_name/bin/python3" -I -X utf8 -c \
     'import sys; sys.path.insert(0, sys.argv[2]); from swarm.installer.install import main; main()' \
     "$home" "$wheel" || exit

@@ -8,10 +8,9 @@ import os
 import shlex
 import shutil
 import sys
-import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 
@@ -25,14 +24,15 @@ from swarm.process.command_line import print_error
 from swarm.process.fast_import import configure_process
 from swarm.process.init import fork_if_init
 
+if TYPE_CHECKING:
+    from swarm.process.services import Supervisor
+
 __all__: list[str] = []
 
 #: The first argument when the root's script starts this module.
 _AFTER_INSTALL: Final = "after-install"
 _SERVICE_OPTION: Final = "--service"
 _SERVICE_COMMAND: Final = "install-service"
-#: A temporary directory of this age belongs to an installation that was killed.
-_ABANDONED_S: Final = 86_400.0
 
 
 def find_installation() -> Path | None:
@@ -57,10 +57,11 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     """
     from swarm.cli.worker.service import find_supervisor
 
-    click.echo(f"Installed version {__version__}. Wherever swarm-worker is mentioned, run:")
+    click.echo(f"Installed version {__version__}. The swarm-worker command is:")
     click.echo(f"  {_format_launcher(home)}")
     if importlib.util.find_spec("uv") is not None:
-        _install_uv()  # its locked version may have changed
+        with contextlib.suppress(ConfigurationError):  # the installed uv still works
+            _install_uv()  # its locked version may have changed
     given = [argument for argument in arguments if argument != _SERVICE_OPTION]
     parsed = _parse(given)
     if parsed is None:
@@ -71,14 +72,11 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     keeps_options = not has_options and _is_member(directory, link)
     supervisor = find_supervisor(directory)
     has_service = supervisor.path.exists()
-    if has_service and keeps_options and os.fsencode(home.name) in supervisor.path.read_bytes():
-        click.echo("Restarting the service with the same options…")
-        supervisor.disable()
-        _remove_old_versions(home)
-        supervisor.enable()
-        click.echo(f"The worker is running as a service: {supervisor.path}")
+    if keeps_options and runs_installation(supervisor, home):
+        _restart_service(supervisor, directory, home)
         return None
-    _remove_old_versions(home)
+    if not has_service and not list_other_processes(home):
+        _remove_old_versions(home)
     if keeps_options and (kept := _read_last_options(directory)):
         click.echo(f"Keeping the options of the last run: {shell.join(kept)}")
         given += kept
@@ -124,21 +122,44 @@ def _read_last_options(directory: Path) -> list[str]:
     return arguments
 
 
+def runs_installation(supervisor: Supervisor, home: Path) -> bool:
+    """Return whether a service exists, and runs the installer's worker instead of one that was installed otherwise."""
+    return supervisor.path.exists() and os.fsencode(home.name) in supervisor.path.read_bytes()
+
+
+def _restart_service(supervisor: Supervisor, directory: Path, home: Path) -> None:
+    """Restart the service with the new version, or else with the previous one."""
+    from swarm.cli.worker.service import wait_until_locked
+    from swarm.installer.install import select_previous_version
+
+    click.echo("Restarting the service with the same options…")
+    supervisor.disable()
+    is_unused = not list_other_processes(home)
+    try:
+        supervisor.enable()
+        wait_until_locked(directory, supervisor)
+    except ConfigurationError:
+        if select_previous_version(home):
+            click.echo("The new version did not start. Restarting the previous one…")
+            supervisor.disable()
+            supervisor.enable()
+        raise
+    if is_unused:
+        _remove_old_versions(home)
+    click.echo(f"The worker is running as a service: {supervisor.path}")
+
+
 def _remove_old_versions(home: Path) -> None:
-    """Remove what earlier installations have left, unless a worker may still use it."""
-    if list_other_processes(home):
+    if (home / "tmp").exists():  # another installation is running
         return
     used = {Path(sys.base_prefix), *Path(__file__).parents}
     for path in {*home.glob("python-*"), *home.glob("packages-*")} - used:
         with contextlib.suppress(OSError):  # a partial directory must not keep its name
-            shutil.rmtree(path.rename(home / f"tmp-{path.name}"))
-    for path in home.glob("tmp-*"):
-        if time.time() - path.stat().st_mtime > _ABANDONED_S:
-            shutil.rmtree(path, ignore_errors=True)
+            shutil.rmtree(path.rename(home / f"old-{path.name}"))
 
 
 def _needs_uv(arguments: Sequence[str]) -> bool:
-    """Return whether the arguments start a worker that runs sent code. Others are spared a quarter of the download."""
+    """Return whether the arguments start a worker that runs sent code. Only that needs uv."""
     if arguments and arguments[0] == _SERVICE_COMMAND:
         arguments = arguments[1:]
     if arguments and arguments[0] in program.COMMANDS:

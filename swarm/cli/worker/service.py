@@ -72,7 +72,7 @@ def install(
     write_private(supervisor.path, supervisor.render(service))  # its variables can hold passwords
     try:
         supervisor.enable()
-        _wait_until_locked(directory, supervisor)
+        wait_until_locked(directory, supervisor)
     except BaseException:
         _uninstall(supervisor)
         click.echo("The service did not start, and was removed.")
@@ -150,7 +150,7 @@ def _join(settings: WorkerSettings, link: str | None, given: Mapping[str, Any]) 
         raise click.Abort
 
 
-def _wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
+def wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
     deadline = time.monotonic() + LOCK_TIMEOUT_S
     while not is_locked(directory):
         if time.monotonic() > deadline:

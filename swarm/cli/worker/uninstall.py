@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from swarm.cli.worker import service
-from swarm.cli.worker.installed import find_installation, list_other_processes
+from swarm.cli.worker.installed import find_installation, list_other_processes, runs_installation
 from swarm.cli.worker.money import build_wallet_report
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.errors import ConfigurationError, SwarmError
@@ -49,6 +49,8 @@ def uninstall(yes: bool, **options: Any) -> None:
             "this worker was not installed by the one-line installer",
             hint=f"remove it with the tool that installed it in {sys.prefix}",
         )
+    if key := next(home.rglob("eth.key"), None):
+        raise ConfigurationError(f"{key.parent} has a worker's key, so nothing was removed", hint="move that directory")
     settings = load_settings(options)
     directory = settings.data.expanduser().resolve()
     if warning := describe_funds(settings):
@@ -56,7 +58,7 @@ def uninstall(yes: bool, **options: Any) -> None:
         click.echo("         to collect it first, see: swarm-worker wallet", err=True)
         if not yes and not (sys.stdin.isatty() and click.confirm("Remove the program, and keep the key?")):
             raise ConfigurationError("nothing was removed", hint="to remove the program and keep the key, pass --yes")
-    if service.find_supervisor(directory).path.exists():
+    if runs_installation(service.find_supervisor(directory), home):
         service.remove(settings)
     if others := list_other_processes(home):
         raise ConfigurationError(

@@ -60,5 +60,5 @@ async def test_older_worker_suggests_only_a_line_that_its_swarm_has_signed(tmp_p
         notice = await describe("99.0")
         assert notice.startswith(f"The root runs version 99.0, and this worker {__version__}.\n")
         assert await fetch_digest(api, "/install.sh") in notice
-        assert notice.endswith(f" '{api.url}' '{api.url}/join#.{publisher.key_id}'")
+        assert notice.endswith(f" '{api.url}' '{api.url}/join#.{publisher.key_id}' --data {tmp_path}")
         assert (await describe("99.0", bytes(32))).endswith("ask the operator for the line that installs a worker.")

@@ -32,6 +32,7 @@ LINK = "http://root.example/it's $(x) `y` \u2019;/join#invite.key"
 STUB = b"""#!/bin/sh
 [ "$1" = -P ] && shift 3
 [ "$1" = after-install ] && printf '<%s>' "$@" && exit
+[ "$2" = -c ] && exit
 [ -e "$HOME/../fail" ] && exit 1
 mkdir -p "$6/Scripts" && for name in swarm-worker swarm-worker.cmd Scripts/python.exe; do
   rm -f "$6/$name"; /bin/cp "$0" "$6/$name"
@@ -133,7 +134,7 @@ def test_link_and_options_reach_the_worker_as_typed(root, machine, kind):
         f"<after-install><{LINK}><--max-memory><4GB><--min-wage><0.0010><--payout><0x00aB><--label><a,b>"
         '<--name><a "b" $c><--p2p=off>'
     )
-    assert list(machine.installation.glob("tmp-*")) == []
+    assert list(machine.installation.glob("tmp")) == []
 
 
 @pytest.mark.parametrize("kind", SHELLS)
@@ -173,6 +174,14 @@ def test_failed_upgrade_changes_nothing(root, machine, kind):
     assert result.returncode != 0
     assert "The installed worker is unchanged." in result.stdout
     assert machine.list_files() == files
+
+
+@pytest.mark.parametrize("kind", SHELLS)
+def test_second_run_leaves_a_running_installation_alone(root, machine, kind):
+    (machine.installation / "tmp").mkdir(parents=True)
+
+    assert "nother installation is running" in run(build_command(machine, kind, root.format_line(kind))).stdout
+    assert (machine.installation / "tmp").exists()
 
 
 @pytest.mark.netns
