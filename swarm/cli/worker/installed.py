@@ -68,8 +68,7 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
         return given
     link, options = parsed
     directory = load_settings(options).data.expanduser().resolve()
-    has_options = any(value for name, value in options.items() if name != "data")
-    keeps_options = not has_options and _is_member(directory, link)
+    keeps_options = not _has_options(options) and _is_member(directory, link)
     supervisor = find_supervisor(directory)
     has_service = supervisor.path.exists()
     if keeps_options and runs_installation(supervisor, home):
@@ -100,6 +99,10 @@ def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]] | None:
         return None
     del options["discover"]
     return options.pop("link") or "", options
+
+
+def _has_options(options: dict[str, Any]) -> bool:
+    return any(value for name, value in options.items() if name != "data")
 
 
 def _is_member(directory: Path, link: str) -> bool:
