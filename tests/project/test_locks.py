@@ -42,7 +42,9 @@ def pins(lock: str) -> dict[str, str]:
 
 def walk_requirements(wanted: list[str]) -> Iterator[tuple[str, Requirement]]:
     """Yield each transitive requirement on this platform with the package that requires it."""
-    waiting = [("pyproject.toml", Requirement(item)) for item in wanted]
+    waiting = [
+        ("pyproject.toml", item) for item in map(Requirement, wanted) if not item.marker or item.marker.evaluate()
+    ]
     seen = set()
     while waiting:
         parent, requirement = waiting.pop()
