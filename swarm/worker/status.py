@@ -13,6 +13,7 @@ import msgspec
 import trio
 
 from swarm import __version__
+from swarm.process.portable import replace_file
 from swarm.wire.credit import CreditView
 
 __all__: list[str] = []
@@ -181,7 +182,7 @@ class StatusReporter:
         try:
             temporary.touch(mode=0o600)
             temporary.write_bytes(msgspec.json.encode(status))
-            temporary.replace(self._path)
+            replace_file(temporary, self._path)
         except OSError:
             with contextlib.suppress(OSError):
                 self._path.unlink()  # an outdated status would look current
@@ -201,5 +202,5 @@ def read_status(directory: Path) -> tuple[WorkerStatus, float] | None:
     path = directory / STATUS_FILE
     try:
         return msgspec.json.decode(path.read_bytes(), type=WorkerStatus), time.time() - path.stat().st_mtime
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except (FileNotFoundError, PermissionError, msgspec.MsgspecError):  # Windows denies access during a replacement
         return None

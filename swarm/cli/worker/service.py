@@ -22,8 +22,9 @@ from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
-from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor, choose_supervisor
+from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
+from swarm.process.supervisors import choose_supervisor
 from swarm.protocol.identity import is_locked, write_private
 from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
@@ -53,7 +54,7 @@ def install(
     """
     directory = settings.data.expanduser().resolve()
     service = build_service(settings, given, os.environ, final_exit_codes)
-    supervisor = _find_supervisor(directory)
+    supervisor = find_supervisor(directory)
     supervisor.check_available()
     is_replaced = supervisor.path.exists()
     if is_replaced:
@@ -71,7 +72,7 @@ def install(
     write_private(supervisor.path, supervisor.render(service))  # its variables can hold passwords
     try:
         supervisor.enable()
-        _wait_until_locked(directory, supervisor)
+        wait_until_locked(directory, supervisor)
     except BaseException:
         _uninstall(supervisor)
         click.echo("The service did not start, and was removed.")
@@ -85,7 +86,7 @@ def install(
 
 def remove(settings: WorkerSettings) -> None:
     directory = settings.data.expanduser().resolve()
-    supervisor = _find_supervisor(directory)
+    supervisor = find_supervisor(directory)
     if not supervisor.path.exists():
         raise ConfigurationError(
             f"no service is installed for the worker in {directory}", hint="if you installed it with --data, pass that"
@@ -124,7 +125,7 @@ def build_service(
     )
 
 
-def _find_supervisor(directory: Path) -> Supervisor:
+def find_supervisor(directory: Path) -> Supervisor:
     """Each data directory has its own service. That of the default one has the plain name."""
     environment = {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}
     if directory == load(WorkerSettings, {}, environment).data.expanduser().resolve():
@@ -149,7 +150,7 @@ def _join(settings: WorkerSettings, link: str | None, given: Mapping[str, Any]) 
         raise click.Abort
 
 
-def _wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
+def wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
     deadline = time.monotonic() + LOCK_TIMEOUT_S
     while not is_locked(directory):
         if time.monotonic() > deadline:
