@@ -238,7 +238,7 @@ def test_windows_worker_that_is_killed_delivers_its_journal_and_is_paid_once(sce
         assert_finished_once(root.api.history(task["id"]))
         [cid] = read_content(root, job)[tuple(task["urls"])]
         assert root.api.call("GET", f"/v1/content/{cid}").raw == build_page(int(task["urls"][0].rpartition("/")[2]))
-    until(lambda: all(task["paid"] for task in root.api.tasks_of(job)), "the payments")
+    until(lambda: all(task.get("paid") for task in root.api.tasks_of(job)), "the payments")
     assert paid.ether(worker.address) == count * REWARD
 
     code, output = worker.run("wallet")
