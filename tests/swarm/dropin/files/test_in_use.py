@@ -4,7 +4,6 @@ import contextlib
 import fcntl
 import mmap
 import os
-import shutil
 import socket
 import struct
 import subprocess
@@ -85,8 +84,7 @@ def test_the_lock_of_an_invisible_process_counts(path, kind, hold):
     assert Holders(time.monotonic_ns()).find(str(path)) is Hold.NONE
 
 
-@pytest.mark.slow
-@pytest.mark.skipif(not shutil.which("lsof"), reason="this system has no lsof")
+@pytest.mark.lsof
 def test_lsof_finds_a_writer(path):
     with path.open("a"):
         assert LsofSurvey().find(str(path), path.stat()) is Hold.STREAMING
