@@ -340,7 +340,7 @@ class PollHandler:
         if self._store.is_local:
             return msgspec.structs.replace(result, granted=await prepare(result.granted))
         grants = {LeaseRef(grant.task.id, grant.fence): grant for grant in result.granted}
-        prepared = await self._preparations.collect(grants, prepare)
+        prepared = await self._grant_work.collect(grants, prepare)
         ready = tuple(
             msgspec.structs.replace(grant, task=prepared[lease].task)
             for lease, grant in grants.items()
