@@ -145,7 +145,7 @@ def test_line_installs_and_restarts_a_service(swarm, machine):
     unit = machine.home / ".config/systemd/user/swarm-worker.service"
 
     def find_process() -> int:
-        swarm.wait_for(lambda: any("fn.one" in entry["kinds"] for entry in swarm.api.workers()), "the function")
+        swarm.wait_for(lambda: "Joined" in (machine.home / "log").read_text(), "the service to join")
         return int((machine.home / "pid").read_text())
 
     try:
