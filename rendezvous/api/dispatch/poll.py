@@ -111,7 +111,7 @@ class PollHandler:
     _verifications: StoreWork[tuple[WorkerRef, Done], Done, DoneItem | Refusal] = attrs.field(
         factory=StoreWork, init=False
     )
-    _preparations: StoreWork[LeaseRef, Granted, Granted] = attrs.field(factory=StoreWork, init=False)
+    _grant_work: StoreWork[LeaseRef, Granted, Granted] = attrs.field(factory=StoreWork, init=False)
 
     async def handle(
         self,
