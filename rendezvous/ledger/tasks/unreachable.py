@@ -61,8 +61,7 @@ def requeue_failed_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     if not others:
         return False
     row.add_loss(Loss(worker.n, tx.now, is_failure=True))
-    # After a counted attempt, the page itself is the likely cause, and must not be passed around any further.
-    is_free = not row.attempts and is_excused(item.reason, worker.n, failed=failed, reaching=reaching, others=others)
+    is_free = is_excused(item.reason, worker.n, failed=failed, reaching=reaching, others=others)
     if row.attempts + 1 >= row.max_attempts:
         is_free |= keeps_last_attempt(worker.n, failed=failed, reaching=reaching, others=others)
     if is_free or worker.n in failed or len(others) < LARGE_SWARM:
