@@ -42,7 +42,7 @@ def list_names(settings: RootSettings) -> None:
 def hide_name(settings: RootSettings, name: str, why: str) -> None:
     """Hide a name in any letter case. Its tasks then count among the others."""
     _set_hidden(settings, name, why, is_hidden=True)
-    print_text(f"the name {name} is hidden")
+    print_text(f"the name {name} is hidden; the page follows within two minutes")
     contributors = read_ledger(settings, lambda reader: reader.list_contributors())
     if not any((one.name or "").casefold() == name.casefold() for one in contributors):
         print_text("no contributor has this name yet; see swarm-root credit list", err=True)
