@@ -158,7 +158,7 @@ OTHER_ROUTES = """
     /v1/jobs/{id}/heartbeat /v1/tasks/{id}/space /v1/cancellations/unstarted
     /v1/jobs/{id}/live-output /v1/tasks/{id}/live-output /v1/tasks/{id}/output
     /v1/successor /v1/enrolments /v1/contents /v1/cancellations /v1/uploads/{id} /v1/blocks /v1/statements
-    /v1/robots /v1/robots/batch /v1/signing-key /v1/alerts/test /v1/rules /v1/schedules/{id}/deliver
+    /v1/credit /v1/robots /v1/robots/batch /v1/signing-key /v1/alerts/test /v1/rules /v1/schedules/{id}/deliver
     /v1/jobs/{id}/close /v1/jobs/{id}/cancel /v1/jobs/{id}/pause /v1/jobs/{id}/resume /v1/jobs/{id}/fields
     /v1/jobs/{id}/inputs/{cid} /v1/jobs/{id}/inputs/{cid}/reuse
     /v1/tasks/{id}/cancel /v1/tasks/{id}/claim /v1/tasks/{id}/fail /v1/tasks/{id}/release

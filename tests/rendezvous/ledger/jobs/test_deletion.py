@@ -24,7 +24,7 @@ PAYER = "0x" + "1" * 40
 #: Tables whose rows do not belong to a job.
 SHARED_TABLES = {
     *("acts", "counters", "demands", "durations", "hosts", "lanes", "last_writer", "status_counts", "workers"),
-    "segments",
+    *("credits", "segments"),
 }
 
 
