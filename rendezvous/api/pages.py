@@ -95,7 +95,7 @@ for whom. If the swarm pays, <code>--min-wage 0.001eth</code> sets the lowest re
 <code>--now</code>, running tasks finish first.
 {_render_command("pause", "swarm-worker pause --now")}</li>
 <li><b>Upgrading.</b> Stop the worker unless it is a service, and run this page's current line. The worker keeps its
-keys and options.</li>
+keys. It also keeps its options, unless you add any: those replace all of them.</li>
 <li><b>Removal.</b> This removes what the line has installed. It keeps the worker's keys, and warns if they hold ether:
 {_render_command("remove", "swarm-worker uninstall")}
 <p>If you installed with uv, repeat that step to upgrade, and delete <code>{_ENVIRONMENT}</code> to remove it.</p></li>

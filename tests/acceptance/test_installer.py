@@ -149,13 +149,17 @@ def test_line_installs_and_restarts_a_service(swarm, machine):
         return int((machine.home / "pid").read_text())
 
     try:
-        assert "running as a service" in owner.run(f"{line} --service --tasks task")
+        output = owner.run(f"{line} --service --tasks task")
+        assert "running as a service" in output
+        export = re.search(r"export PATH=.*", output)[0]
+        assert __version__ in owner.run(shlex.join(["sh", "-c", f"{export}; swarm-worker --version"]))
         first_pid, first_unit = find_process(), unit.read_text()
         old = make_old(machine.installation)
         assert "Restarting the service" in owner.run(line)
         assert find_process() != first_pid
         assert unit.read_text() == first_unit
         assert not old.exists()
+        assert "another service uses this program" in owner.run(f"{owner.launcher} uninstall --data other", code=2)
         assert "Removed the service" in owner.run(f"{owner.launcher} uninstall")
         assert not unit.exists()
         assert not machine.installation.exists()

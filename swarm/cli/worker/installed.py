@@ -17,7 +17,7 @@ import click
 from swarm import __version__
 from swarm.cli.worker import program
 from swarm.cli.worker.options import load_settings
-from swarm.errors import ConfigurationError, SwarmError
+from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError
 from swarm.formatting import shell
 from swarm.installer.line import quote_for_powershell
 from swarm.process.command_line import print_error
@@ -57,8 +57,8 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     """
     from swarm.cli.worker.service import find_supervisor
 
-    click.echo(f"Installed version {__version__}. The swarm-worker command is:")
-    click.echo(f"  {_format_launcher(home)}")
+    click.echo(f"Installed version {__version__}. To use the swarm-worker command in a terminal, run:")
+    click.echo(f"  {_format_path_command(home)}")
     if importlib.util.find_spec("uv") is not None:
         with contextlib.suppress(ConfigurationError):  # the installed uv still works
             _install_uv()  # its locked version may have changed
@@ -71,9 +71,11 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     keeps_options = not _has_options(options) and _is_member(directory, link)
     supervisor = find_supervisor(directory)
     has_service = supervisor.path.exists()
-    if keeps_options and runs_installation(supervisor, home):
+    if keeps_options and runs_installation(supervisor.path, home):
         _restart_service(supervisor, directory, home)
         return None
+    if not has_service:
+        _check_stopped(directory)
     if not has_service and not list_other_processes(home):
         _remove_old_versions(home)
     if keeps_options and (kept := _read_last_options(directory)):
@@ -82,11 +84,20 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     return [_SERVICE_COMMAND, *given] if has_service or _SERVICE_OPTION in arguments else given
 
 
-def _format_launcher(home: Path) -> str:
-    from swarm.installer.install import LAUNCHER
+def _format_path_command(home: Path) -> str:
+    if os.name == "nt":
+        return f"$env:Path = {quote_for_powershell(f'{home};')} + $env:Path"
+    return f'export PATH={shell.quote(str(home))}:"$PATH"'
 
-    launcher = str(home / LAUNCHER)
-    return f"& {quote_for_powershell(launcher)}" if os.name == "nt" else shell.quote(launcher)
+
+def _check_stopped(directory: Path) -> None:
+    from swarm.protocol.identity import is_locked
+
+    if is_locked(directory):
+        raise DirectoryLocked(
+            "your worker is already running, and keeps its version and options",
+            hint="to change them, stop it and run the line again",
+        )
 
 
 def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]] | None:
@@ -125,9 +136,9 @@ def _read_last_options(directory: Path) -> list[str]:
     return arguments
 
 
-def runs_installation(supervisor: Supervisor, home: Path) -> bool:
+def runs_installation(service_file: Path, home: Path) -> bool:
     """Return whether a service exists, and runs the installer's worker instead of one that was installed otherwise."""
-    return supervisor.path.exists() and os.fsencode(home.name) in supervisor.path.read_bytes()
+    return service_file.exists() and os.fsencode(home.name) in service_file.read_bytes()
 
 
 def _restart_service(supervisor: Supervisor, directory: Path, home: Path) -> None:

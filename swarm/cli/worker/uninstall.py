@@ -53,17 +53,20 @@ def uninstall(yes: bool, **options: Any) -> None:
         raise ConfigurationError(f"{key.parent} has a worker's key, so nothing was removed", hint="move that directory")
     settings = load_settings(options)
     directory = settings.data.expanduser().resolve()
+    service_file = service.find_supervisor(directory).path
+    _check_other_services(service_file, home)
     if warning := describe_funds(settings):
         click.echo(f"warning: {warning}", err=True)
         click.echo("         to collect it first, see: swarm-worker wallet", err=True)
         if not yes and not (sys.stdin.isatty() and click.confirm("Remove the program, and keep the key?")):
             raise ConfigurationError("nothing was removed", hint="to remove the program and keep the key, pass --yes")
-    if runs_installation(service.find_supervisor(directory), home):
+    outcome = "nothing was removed"
+    if runs_installation(service_file, home):
         service.remove(settings)
+        outcome = "only the service was removed"
     if others := list_other_processes(home):
         raise ConfigurationError(
-            f"a worker is still running as process {min(others)}, so the program was kept",
-            hint="stop it, or run remove-service with its --data, and try again",
+            f"a worker is still running, so {outcome}", hint=f"stop process {min(others)}, and try again"
         )
     _remove(home)
     click.echo(f"Removed {home}")
@@ -71,6 +74,16 @@ def uninstall(yes: bool, **options: Any) -> None:
         click.echo(f"The worker's keys and data remain in {directory}")
     if warning:
         click.echo("Keep that directory until you have collected the ether.")
+
+
+def _check_other_services(service_file: Path, home: Path) -> None:
+    """Refuse to remove the program of another data directory's service, even if that is stopped."""
+    for path in service_file.parent.glob(f"*swarm-worker*{service_file.suffix}"):
+        if path != service_file and runs_installation(path, home):
+            raise ConfigurationError(
+                "another service uses this program, so nothing was removed",
+                hint=f"run remove-service with the --data in {path}",
+            )
 
 
 def describe_funds(settings: WorkerSettings) -> str | None:
