@@ -223,6 +223,7 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
 
     from rendezvous.api.installer.scripts import describe_lines
     from rendezvous.api.tls import find_certificate_key
+    from rendezvous.api.wheel import load_wheel
     from rendezvous.commands.last_start import save_options
     from rendezvous.root import serve
     from swarm.process.sd_notify import notify_ready
@@ -260,6 +261,8 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
         gc.freeze()
 
     try:
+        if not is_this_machine(urlsplit(settings.url).hostname or ""):
+            await asyncio.to_thread(load_wheel)  # ready() needs its digest, and must not block the API
         await serve(settings, ready=ready, stop=stop, watch=display.watch if display else None)
     finally:  # uvloop leaves the handlers installed, which would swallow Ctrl-C in the calling program
         for number in (signal.SIGINT, signal.SIGTERM):
