@@ -30,9 +30,13 @@ _INTERFACES_KEY: Final = r"HKLM\SYSTEM\CurrentControlSet\Services\Tcpip\Paramete
 #: Python does not start if its output is a file that Wine has inherited.
 _USE_PIPES: Final = "[ -p /dev/stdout ] || exec > >(cat) 2> >(cat >&2)\n"
 _SITECUSTOMIZE: Final = """
+import _winapi
+import json
+import os
 import sys
 
 sys.modules["_wmi"] = None  # platform.system() would abort
+del _winapi.CopyFile2  # so would shutil.copy2()
 
 
 class PatchTrio:  # Wine has only the request for a socket's base handle
@@ -43,7 +47,14 @@ class PatchTrio:  # Wine has only the request for a socket's base handle
             io._get_underlying_socket = lambda sock, which=None: get_socket(sock)
 
 
+def record_powershell(event, arguments):  # Wine's powershell.exe does nothing
+    if event == "subprocess.Popen" and arguments[1].startswith("powershell.exe "):
+        with open("C:/powershell.json", "w") as file:
+            json.dump({"command": arguments[1], "environment": dict(arguments[3] or os.environ)}, file)
+
+
 sys.meta_path.insert(0, PatchTrio())
+sys.addaudithook(record_powershell)
 """
 
 
@@ -66,6 +77,23 @@ class Emulator:
         return [str(self.python), "-P", "-m", "swarm.cli.worker", *map(str, arguments)]
 
 
+@attrs.frozen(kw_only=True)
+class Windows(Emulator):
+    """Python under Wine.
+
+    Attributes:
+        wine: A script that runs any program there, without the paths of that Python and of this project.
+        drive: The directory of drive C.
+    """
+
+    wine: Path
+    drive: Path
+
+    def add_substitutes(self, prefix: Path) -> None:
+        """Make another Python work under Wine."""
+        (prefix / "Lib/sitecustomize.py").write_text(_SITECUSTOMIZE)
+
+
 def create_arm(directory: Path) -> Emulator:
     prefix = _install("arm")
     emulator = _add_project(directory)
@@ -77,22 +105,27 @@ def create_arm(directory: Path) -> Emulator:
 
 
 @contextlib.contextmanager
-def open_wine(directory: Path, machine: Namespace) -> Iterator[Emulator]:
+def open_wine(directory: Path, machine: Namespace) -> Iterator[Windows]:
     """Set up Windows in a new directory. Its server creates all sockets, so that runs in the namespace too."""
     prefix = _install("wine")
-    emulator = attrs.evolve(_add_project(directory), convert_path=_convert_to_windows)
-    (emulator.packages / "sitecustomize.py").write_text(_SITECUSTOMIZE)
     wine = directory / "wine"
     wine.mkdir()
+    base = _add_project(directory)
+    emulator = Windows(base.python, base.packages, _convert_to_windows, wine=directory / "run", drive=wine / "drive_c")
+    (emulator.packages / "sitecustomize.py").write_text(_SITECUSTOMIZE)
     variables = {
         "WINEPREFIX": str(wine),
         "WINEDEBUG": "-all",
-        "WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe=",  # no downloads, and no menus in the user's home
-        "WINEPATH": _convert_to_windows(prefix / "Library/bin"),
+        # No downloads, no menus in the user's home, and no debugger that holds a crashed program.
+        "WINEDLLOVERRIDES": "mscoree,mshtml,winemenubuilder.exe,winedbg.exe=",
         "LC_ALL": "C.UTF-8",
+    }
+    _write_script(emulator.wine, variables | {"PYTHONPATH": ""}, [*machine.prefix, "wine"], _USE_PIPES)
+    paths = {
+        "WINEPATH": _convert_to_windows(prefix / "Library/bin"),
         "PYTHONPATH": f"{_convert_to_windows(PROJECT)};{_convert_to_windows(emulator.packages)}",
     }
-    _write_script(emulator.python, variables, [*machine.prefix, "wine", prefix / "python.exe"], _USE_PIPES)
+    _write_script(emulator.python, variables | paths, [*machine.prefix, "wine", prefix / "python.exe"], _USE_PIPES)
     environment = os.environ | variables
 
     def run(*command: str | Path, source: str = "") -> None:
@@ -105,7 +138,7 @@ def open_wine(directory: Path, machine: Namespace) -> Iterator[Emulator]:
         try:
             run("wine", "winecfg", "-v", "win10")
             run("wine", "reg", "add", _INTERFACES_KEY, "/f")
-            library = wine / "drive_c/windows/system32/bcryptprimitives.dll"
+            library = emulator.drive / "windows/system32/bcryptprimitives.dll"
             run("x86_64-w64-mingw32-gcc", "-shared", "-o", library, "-xc", "-", "-ladvapi32", source=_BCRYPT_PRIMITIVES)
             yield emulator
         finally:

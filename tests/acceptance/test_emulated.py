@@ -7,6 +7,7 @@ import json
 import os
 import random
 import re
+import shlex
 import shutil
 import signal
 import sqlite3
@@ -21,6 +22,7 @@ import pytest
 
 from harness.exactly_once import assert_finished_once
 from harness.network.netns import Namespace, two_machines
+from harness.one_line import copy_packages, resolve_locks
 from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD, paying_on
 from harness.scene import MAIN, PROJECT, Worker, noop, until
@@ -29,6 +31,9 @@ from harness.services.hardhat import running_hardhat
 from harness.services.kubo import running_kubo
 from harness.sites import open_site, reply
 from harness.tied import tied
+from rendezvous.api.installer.python import ensure_archive, read_builds
+from rendezvous.api.wheel import load_wheel
+from swarm import __version__
 from swarm.content.manifest import decode_manifest
 
 pytestmark = [pytest.mark.exhaustive, pytest.mark.xdist_group("emulated")]
@@ -64,13 +69,23 @@ class EmulatedWorker(Worker):
         return run(self.emulator.command(*arguments, "--data", self.emulator.convert_path(self.data)))
 
 
-def run(command):
+def run(command, *, timeout_s=START_TIMEOUT_S):
     """Return a command's exit code and its output. A service that it starts keeps the pipe open."""
     streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
     with subprocess.Popen(tied(command), **streams) as process:
-        code = process.wait(START_TIMEOUT_S)
+        code = process.wait(timeout_s)
         os.set_blocking(process.stdout.fileno(), False)
         return code, (process.stdout.read() or b"").decode(errors="replace")
+
+
+def kill(windows, module):
+    """End a program of this test's Windows."""
+    script = f"""import contextlib, psutil
+for process in psutil.process_iter():
+    with contextlib.suppress(psutil.NoSuchProcess):
+        if {module!r} in process.cmdline():
+            process.kill()"""
+    assert run([windows.python, "-c", script])[0] == 0
 
 
 def read_status(worker):
@@ -315,11 +330,6 @@ def test_windows_service_starts_at_logon_restarts_and_stops_cleanly(scene, netwo
         job = root.api.submit([noop()])["job"]
         assert root.api.wait_done(job, within_s=START_TIMEOUT_S)["counts"] == {"completed": 1}
 
-    def kill(module):
-        """End a program of this test's Windows."""
-        script = f"import psutil; [p.kill() for p in psutil.process_iter() if {module!r} in p.cmdline()]"
-        assert run([windows.python, "-c", script])[0] == 0
-
     code, output = run(windows.command("install-service", root.join_link, "--name", 'a "b" é'))
     assert code == 0, output
     complete_task()
@@ -330,10 +340,10 @@ def test_windows_service_starts_at_logon_restarts_and_stops_cleanly(scene, netwo
         assert not (home / name).stat().st_mode & stat.S_IRWXO, name
     assert run(windows.command("wallet"))[0] == 0
 
-    kill("swarm.cli.worker")
+    kill(windows, "swarm.cli.worker")
     complete_task()
 
-    kill("swarm.process.logon")  # as a logoff does
+    kill(windows, "swarm.process.logon")  # as a logoff does
     until(lambda: run(windows.command("status"))[0] == 1, "the worker to end with its supervisor")
     [at_logon] = read_run_key()
     assert run([windows.python, "-c", f"import subprocess; subprocess.Popen({at_logon!r})"])[0] == 0
@@ -344,6 +354,67 @@ def test_windows_service_starts_at_logon_restarts_and_stops_cleanly(scene, netwo
     assert read_run_key() == []
     assert json.loads((home / "worker/status.json").read_text())["state"] == "stopped"  # a killed worker saves nothing
     assert (home / "services/swarm-worker.log").read_text().count('"worker_started"') == 3
+
+
+def install_on_windows(windows, home, index):
+    """Take the steps of install.ps1, because Wine has no PowerShell."""
+    python, wheel = home / "python-0", home / "tmp" / load_wheel().name
+    for directory in (python, wheel.parent, index):
+        directory.mkdir(parents=True)
+    copy_packages(resolve_locks("x86_64-pc-windows-msvc", "worker", "build"), index)
+    subprocess.run(["tar", "-xf", ensure_archive(read_builds()["win-64"]), "-C", python], check=True)
+    windows.add_substitutes(python)
+    wheel.write_bytes(load_wheel().content)
+    program = "import sys; sys.path.insert(0, sys.argv[2]); from swarm.installer.install import main; main()"
+    command = ["env", "PIP_NO_INDEX=1", f"PIP_FIND_LINKS={windows.convert_path(index)}", windows.wine]
+    command += [python / "python.exe", "-I", "-X", "utf8", "-c", program, *map(windows.convert_path, (home, wheel))]
+    code, output = run(command, timeout_s=3 * START_TIMEOUT_S)
+    assert code == 0, output
+    shutil.rmtree(wheel.parent)
+    module = ("-P", "-m", "swarm.cli.worker.installed")
+    code, output = run([windows.wine, home / "Scripts/python.exe", *module, "after-install", "--version"])
+    assert (code, f"Installed version {__version__}" in output) == (0, True), output
+
+
+@pytest.mark.powershell
+def test_installed_windows_worker_completes_a_task_and_is_removed(scene, network, windows):
+    home = scene.directory / "Zoë à/worker-program"
+    data = home.with_name("worker")
+    install_on_windows(windows, home, scene.directory / "index")
+    root = scene.root("--host-rate", "0", "--allow-private", "on", netns=network.here, host=network.address)
+    with network.here.entered():
+        site = scene.closing.enter_context(open_site(build_site(), host=network.address))
+
+    def launch(*arguments):
+        launcher = windows.convert_path(home / "swarm-worker.cmd")
+        return [str(windows.wine), "cmd", "/c", "call", launcher, *arguments, "--data", windows.convert_path(data)]
+
+    worker = scene.start("installed", launch(root.join_link, "--allow-private", "on"))
+    until(
+        lambda: any(entry.get("gossip") for entry in root.api.workers()),
+        "the worker to hear gossip",
+        within_s=START_TIMEOUT_S,
+        guard=[worker],
+    )
+    _, rows = crawl(scene, root, site, "crawl")
+    assert rows == {f"{site.url}/{number}": f"Thé {number} 茶" for number in range(ITEMS)}
+    assert "your worker is already running" in run(launch("after-install", root.join_link))[1]
+    assert "still running, so nothing was removed" in run(launch("uninstall"))[1]
+    kill(windows, "swarm.cli.worker.installed")
+    worker.wait(TEST_TIMEOUT_S)
+
+    code, output = run(launch("uninstall"))
+
+    assert code == 0, output
+    # PowerShell for Linux runs the deletion that the command has started, with the path and a process ID of Linux.
+    started = json.loads((windows.drive / "powershell.json").read_text())
+    assert started["environment"]["REMOVE_PATH"] == windows.convert_path(home)
+    pwsh = subprocess.check_output([PROJECT / "scripts/dev/powershell"], text=True).strip()
+    variables = [f"REMOVE_PATH={home}", f"REMOVE_AFTER={worker.pid}", f"HOME={scene.directory}"]
+    variables += ["POWERSHELL_TELEMETRY_OPTOUT=1", "DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1"]
+    code, output = run(["env", *variables, pwsh, *shlex.split(started["command"])[1:]])
+    assert list(home.parent.iterdir()) == [data], output
+    assert (data / "eth.key").exists()
 
 
 @pytest.mark.parametrize(
