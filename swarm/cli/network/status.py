@@ -185,7 +185,7 @@ def _print_workers(views: Sequence[Mapping[str, Any]]) -> None:
         rows = [[*row, _format_cores(view), _format_functions(view)] for row, view in zip(rows, views, strict=True)]
     _add_senders(columns, rows, views)
     _add_memory(columns, rows, views)
-    _add_credit(columns, rows, views)
+    _add_time(columns, rows, views)
     print_table(columns, rows, empty="no workers yet", optional=_list_optional_columns(columns), cut=("name",))
 
 
@@ -220,9 +220,7 @@ def _list_optional_columns(columns: Sequence[str]) -> list[str]:
         optional = _OPTIONAL_COLUMNS_WITH_CORES
     elif "peers" in columns or "paid" in columns:
         optional = (*optional, *_OPTIONAL_IN_WIDE_TABLES)
-    if "accepted" in columns:
-        optional = ("done", *optional, "time")
-    return [name for name in optional if name in columns]
+    return [name for name in ("time", *optional) if name in columns]
 
 
 def _add_memory(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
@@ -233,13 +231,13 @@ def _add_memory(columns: list[str], rows: list[list[object]], views: Sequence[Ma
             row.append(format_bytes(view["memory_bytes"]) if view.get("memory_bytes") else None)
 
 
-def _add_credit(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
-    """Add the root's own totals. Unlike ``done``, they cover all of a worker's runs."""
-    totals = [view.get("credit") or {"tasks": 0, "time_s": 0} for view in views]
-    if any(credit["tasks"] for credit in totals):
-        columns += ["accepted", "time"]
-        for row, credit in zip(rows, totals, strict=True):
-            row += [credit["tasks"], format_run_time(credit["time_s"])]
+def _add_time(columns: list[str], rows: list[list[object]], views: Sequence[Mapping[str, Any]]) -> None:
+    """Add the time of the accepted tasks."""
+    times = [view.get("credit", {}).get("time_s", 0) for view in views]
+    if any(times):
+        columns.append("time")
+        for row, time_s in zip(rows, times, strict=True):
+            row.append(format_run_time(time_s))
 
 
 def _format_cores(worker: Mapping[str, Any]) -> str | None:
@@ -298,7 +296,7 @@ def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
         stall["code"] if (stall := worker.get("stall")) else status,
         worker.get("active"),
         worker.get("slots"),
-        stats.get("tasks_done", 0),
+        worker["credit"]["tasks"] if "credit" in worker else stats.get("tasks_done", 0),  # an older root has no credit
         stats.get("tasks_failed", 0),
         worker.get("refuted", 0),
         None if seen is None else f"{age(float(seen))} ago",
