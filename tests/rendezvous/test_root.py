@@ -391,7 +391,9 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
             "warning: this link works only on this machine: run the root with --share or --public-url, or pass --url\n"
         )
         elsewhere = await run(tmp_path, "invite", "--url", "https://root.example", "--data", data)
-        assert (elsewhere.out.startswith("https://root.example/join#"), elsewhere.err) == (True, "")
+        assert elsewhere.out.startswith("https://root.example/join#")
+        assert elsewhere.err.startswith("To install")
+        assert elsewhere.err.count(f"'{elsewhere.out.strip()}'") == 2  # the lines for sh and PowerShell
         assert parse_join_link(running.ready["join_link"]).invite not in {None, link.invite}
 
         first = await run(tmp_path, "keys", "add", "requester", "carol", "--data", data)
