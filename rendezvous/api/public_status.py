@@ -51,7 +51,8 @@ async def _read_summary(server: ApiServer) -> PublicStatus | Refusal:
     """Read the ledger. A failure is cached too, and its message must not name the ledger."""
     await sync_remote_workers(server)
     is_open = server.publisher.charter.admission == "open"
-    read = partial(read_summary, now=server.wall(), workers_online=server.fleet.live_count(), is_open=is_open)
+    workers_online = len(list(server.fleet.live()))  # live_count() has a cache of its own
+    read = partial(read_summary, now=server.wall(), workers_online=workers_online, is_open=is_open)
     try:
         return await server.ledger.read(read)
     except LedgerUnavailable:
