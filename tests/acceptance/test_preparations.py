@@ -66,8 +66,7 @@ def test_without_a_terminal_one_line_says_so_and_waiting_calls_can_be_taken_back
         start_worker("h3", **server.environment)
         process = caller.start(SWARM, "python", write_program(caller, lab, "slowplot"))
         line = next(line for line in process.stderr if "Waiting" in line)
-        # The line is printed once. On a busy machine, that can be before the worker has measured a size.
-        assert re.fullmatch(r"Waiting for workers: installing 1 package on 1 machine( \([\d.]+ \w+\))?\.\n", line)
+        assert re.fullmatch(r"Waiting for workers: installing 1 package on 1 machine \([\d.]+ \w+\)\.\n", line)
         job = next(job.id for job in caller.client.jobs() if job.is_open)
         until(lambda: not caller.client.job(job).counts.get("active"), "the calls to be released")
         released = [task.id for task in caller.client.tasks(job=job) if task.fence]
