@@ -16,7 +16,16 @@ MAX_GUIDE_WORDS = 2_000
 MAX_REFERENCE_WORDS = 4_000
 #: These grow with the product: each has an entry for every command, name or release.
 CATALOGUES = {"commands.md", "python.md", "releases.md"}
-SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts")
+SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts", "skills")
+#: Installed releases print these in their messages, so they cannot be renamed.
+CITED_BY_RELEASES = (
+    "cluster.md",
+    "installation.md",
+    "operator.md#systemd",
+    "paying.md",
+    "recipes.md",
+    "sent-code.md",
+)
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')
 #: A dotted name such as ``swarm.Pool``, other than the files ``swarm.key`` and ``swarm.json``.
@@ -55,14 +64,19 @@ def resolves(target: str, *, base: Path) -> bool:
     return path.exists() and (not anchor or anchor in find_anchors(path))
 
 
+def list_files(directory: Path) -> list[Path]:
+    return [path for path in directory.rglob("*") if "__pycache__" not in path.parts and path.is_file()]
+
+
 def find_citations() -> list[tuple[str, str]]:
     """Find each reference to the documentation in the source, as the citing file and a link target."""
     citations = []
     for directory in SOURCE_DIRECTORIES:
-        for path in (ROOT / directory).rglob("*"):
-            if not path.is_file() or "__pycache__" in path.parts:
+        for path in list_files(ROOT / directory):
+            content = path.read_bytes()
+            if b"docs/" not in content:  # the pattern is too slow for every file
                 continue
-            for match in CITATION.finditer(path.read_text(errors="replace")):
+            for match in CITATION.finditer(content.decode(errors="replace")):
                 anchor = f"#{to_anchor(match['heading'])}" if match["heading"] else ""
                 citations.append((str(path.relative_to(ROOT)), match["target"] + anchor))
     return citations
@@ -73,12 +87,15 @@ def test_relative_links_and_anchors_resolve(page: Path) -> None:
     assert [target for target in find_links(page) if not resolves(target, base=page)] == []
 
 
-@pytest.mark.slow
 def test_pages_cited_in_the_source_exist() -> None:
     citations = find_citations()
 
     assert citations
     assert [(source, target) for source, target in citations if not resolves(target, base=ROOT / "README.md")] == []
+
+
+def test_pages_cited_by_releases_exist() -> None:
+    assert [target for target in CITED_BY_RELEASES if not resolves(target, base=DOCS / "index.md")] == []
 
 
 def test_python_names_in_the_pages_exist() -> None:
