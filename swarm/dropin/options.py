@@ -92,10 +92,10 @@ def _parse(
 
 
 def _choose_places(on: Iterable[str] | None, grants: tuple[str, ...], *, needs_login: bool) -> tuple[Place, ...]:
-    """Return a pool's places. One that needs a standing swarm ignores the variable."""
+    """Return a pool's places. One that needs a permanent swarm ignores the variable."""
     places = () if needs_login and on is None else resolve_places(on)
     if places and needs_login:
         raise ConfigurationError("--on has a root of its own, so it takes no client, reward, labels or spot checks")
     if grants and not places:
-        raise ConfigurationError("--grant needs --on", hint="in a standing swarm, a worker's owner passes that option")
+        raise ConfigurationError("--grant needs --on", hint="in a permanent swarm, a worker's owner passes that option")
     return places

@@ -311,7 +311,7 @@ class Pool(Executor):
         if swarm.ends_with_program:
             raise ConfigurationError(
                 "a pool cannot detach from the local swarm, whose processes end with this program",
-                hint="start a root and a worker, or log in to a shared swarm with: swarm login URL",
+                hint="start a root and a worker, or log in to a swarm with: swarm login URL",
             )
         if (dispatcher := self._close()) is not None:
             dispatcher.detach()
