@@ -99,8 +99,11 @@ class Core:
         self._variables: Final = variables or {}
         placement = choose_placement(options)
         runs = open_runs(placement, is_resumed=options.resumes)
-        if options.resumes and runs.has_calls:
+        is_serial = processes.max_workers == 1
+        if options.resumes and runs.has_calls and not is_serial:
             placement = follow_earlier_run(placement, is_own=runs.is_own)
+        router = _create_router(placement, is_serial=is_serial)
+        placement = router.placement
         if options.places and not LAUNCH.is_local:
             open_hub(options)  # its hosts get ready meanwhile
         self.is_outdated = False
@@ -108,7 +111,6 @@ class Core:
         self.starts_here = placement.starts_here
         self._recorder: Final = Recorder(runs, is_resumed=options.resumes)
         layout = build_layout(options.files, options.read, lists_empty=not placement.starts_here)
-        router = Router(placement, is_ordered=processes.max_workers == 1)
         umask = read_umask() if options.places else None  # on a Mac, reading it affects other threads
         self._pool: Final = PoolSettings(
             _omit_display_lock(processes), options, placement, layout, self._recorder, router, umask
@@ -287,10 +289,8 @@ class Core:
             self._sender = load("swarm.dropin.sending.sender").Sender(self._pool, self._program)
             _register_exit_again()
             workers = self._sender.lane
-        elif self._pool.placement is Placement.BOTH and self._pool.processes.max_workers != 1:
-            workers = self._helpers = HelperLane(self._pool, self._program)
         elif self._pool.placement is Placement.BOTH:
-            self._pool.router.record("The pool", ONE_PROCESS, is_explained=False)
+            workers = self._helpers = HelperLane(self._pool, self._program)
         scheduler = Scheduler(self.own, workers, is_sharing=self._helpers is not None)
         if self._sender is not None:
             self._sender.dispatcher.on_poll = scheduler.poll
@@ -433,6 +433,18 @@ def _omit_display_lock(processes: Processes) -> Processes:
     if getattr(processes.initializer, "__qualname__", None) == "tqdm.set_lock":
         return attrs.evolve(processes, initializer=None, initargs=())
     return processes
+
+
+def _create_router(placement: Placement, *, is_serial: bool) -> Router:
+    """Keep a pool of one process here if that is allowed, because its calls may build on each other."""
+    if not (is_serial and placement.falls_back):
+        return Router(placement)
+    router = Router(Placement.HERE)
+    if placement.starts_here:
+        router.record("The pool", ONE_PROCESS, is_explained=False)
+    else:
+        router.keep_pool("The pool", NeedsThisMachine(ONE_PROCESS))
+    return router
 
 
 def _choose_size(processes: Processes, standard_size: int) -> int:

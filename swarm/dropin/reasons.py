@@ -131,7 +131,6 @@ UNSENT_MODULE: Final = Obstacle(
 )
 UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
 SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _USE_ARGUMENT)
-MUTABLE_GLOBAL: Final = Obstacle(USED, "one process, and a global that calls may change ({})", _USE_ARGUMENT)
 FILLED_CACHE: Final = Obstacle(
     USED, "cached results that workers lack ({0})", "Call {0}.cache_clear() before creating the pool."
 )

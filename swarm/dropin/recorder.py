@@ -131,6 +131,11 @@ def count_reused() -> None:
     _program.reused += 1
 
 
+def note_generator(name: str) -> None:
+    """Note a random generator that starts again with the same seed in each run."""
+    _program.generators.add(name)
+
+
 def digest_value(value: object) -> bytes:
     return hashlib.sha256(ascii(value).encode()).digest()
 
@@ -149,7 +154,6 @@ class Recorder:
     def __init__(self, runs: Runs, *, is_resumed: bool) -> None:
         self.runs: Final = runs
         self.is_resumed: Final = is_resumed
-        self.losses: Final = Losses()
         self._position: int | None = None
         self.last_chunk = -1
         self._has_results = False
@@ -238,7 +242,6 @@ class Recorder:
         self.runs.journal.add_task(
             Sent(task, [(call.key, call.id, call.position) for call in calls], [call.state for call in calls])
         )
-        self.losses.note_run(calls[0].context.name)
 
     def record_discarded(self, task: TaskKey) -> None:
         self.runs.journal.add(Discarded(task))
@@ -367,7 +370,10 @@ def _summarize(runs: Runs) -> None:
     names = sorted(map(show_path, runs.history.unconfirmed))
     NOTICES.add_names("A run was killed during an append, so check these files for duplicate lines", names[:10])
     if _program.generators and 0 < _program.reused < _program.submitted:
-        NOTICES.add(describe_repetition(min(_program.generators)))
+        NOTICES.add(
+            f"New calls may have drawn the same numbers from {min(_program.generators)} as the reused ones.\n"
+            "Give each call its own seed."
+        )
     if _program.announced_count == (_program.reused, _program.submitted):
         return
     if _program.reused:
@@ -380,43 +386,3 @@ def _summarize(runs: Runs) -> None:
 
 atexit.register(_finish)
 os.register_at_fork(after_in_child=lambda: setattr(_program, "runs", None))
-
-
-class Losses:
-    """One pool's warnings for calls that run without the state that reused calls would have left in their processes.
-
-    Each appears once its writer has been reused, and its reader has run.
-    """
-
-    def __init__(self) -> None:
-        self._warnings: Final[set[tuple[str, str, str]]] = set()
-        self._reused: Final[set[str]] = set()
-        self._run: Final[set[str]] = set()
-
-    def add(self, writer: str, reader: str, warning: str) -> None:
-        self._warnings.add((writer, reader, warning))
-        self._warn()
-
-    def note_reused(self, function: str) -> None:
-        self._reused.add(function)
-        self._warn()
-
-    def note_run(self, function: str) -> None:
-        self._run.add(function)
-        self._warn()
-
-    def _warn(self) -> None:
-        for writer, reader, warning in self._warnings.copy():  # another thread may be adding to it
-            if writer in self._reused and reader in self._run:
-                NOTICES.add(warning)
-
-
-def describe_repetition(generator: str) -> str:
-    return (
-        f"New calls may have drawn the same numbers from {generator} as the reused ones.\nGive each call its own seed."
-    )
-
-
-def describe_loss(writer: str, reader: str, name: str) -> str:
-    difference = f"Results may differ: {reader}() reads {name}, but the reused calls of {writer}() have not set it."
-    return f"{difference}\nTo repeat all calls, run the program without --resume."

@@ -172,7 +172,6 @@ class Replay:
         for attempt in call.attempts:
             found = self._find(call, attempt)
             if callable(found):
-                self._recorder.losses.note_reused(call.context.name)
                 return functools.partial(self._read, attempt, found)
             reason = found or reason
         self._give_up(call, reason)

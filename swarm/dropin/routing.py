@@ -28,16 +28,14 @@ class Router:
 
     Args:
         placement: The lanes that the user allows.
-        is_ordered: The pool has one process, so its calls must move to the own lane together, or not at all.
 
     Attributes:
         stopped: The functions that workers no longer get.
         obstacle: The pool's first obstacle, with the subject that it has kept here.
     """
 
-    def __init__(self, placement: Placement, *, is_ordered: bool = False) -> None:
+    def __init__(self, placement: Placement) -> None:
         self.placement: Final = placement
-        self.is_ordered: Final = is_ordered
         self.stopped: Final[set[str]] = set()
         self.obstacle: tuple[str, Obstacle] | None = None
         self._spoiled: Final[set[str]] = set()
@@ -122,7 +120,7 @@ class Router:
                 return
             self._strikes[function, obstacle.kind] += 1
             strikes = self._strikes[function, obstacle.kind]
-            is_last = obstacle.is_final or self.is_ordered or strikes >= _count_allowed_strikes(function, obstacle)
+            is_last = obstacle.is_final or strikes >= _count_allowed_strikes(function, obstacle)
             if is_last:
                 self.stopped.add(function)
                 POOLS.staying[f"{function}()"] = obstacle.headline

@@ -88,6 +88,13 @@ def test_a_part_of_the_differential_suite(caller, lab, tmp_path, name, runs_on_w
     assert "may differ" not in found.messages
 
 
+def test_a_pool_of_one_process_stays_here_and_says_why(caller, lab):
+    source = "import multiprocessing, socket; print(multiprocessing.Pool(1).apply(socket.gethostname))"
+    messages, functions = caller.compare("-c", source)
+    assert not functions
+    assert "The pool runs on this machine, because it has one process" in messages
+
+
 def test_pools_inside_libraries_are_replaced(caller, lab):
     messages, functions = caller.compare("libraries.py")
     assert functions >= {"libraries.lambda", "libraries.scale"}, messages
@@ -228,7 +235,7 @@ def list_last_tasks(caller):
 
 
 def test_short_calls_are_grouped_and_keep_their_own_outcomes(caller, lab):
-    caller.compare("groups.py")
+    caller.compare("groups.py", options=["--no-local"])
     assert len(list_last_tasks(caller)) < 2000  # on a loaded machine, some groups are overdue
 
 
@@ -242,7 +249,7 @@ with concurrent.futures.ProcessPoolExecutor(1) as pool:
     print([(n, type(future.exception()).__name__) for n, future in enumerate(futures) if future.exception()])
     list(pool.map(f, [50, 50], chunksize=2))
 """
-    done = caller.run_swarm("-c", source)
+    done = caller.run_swarm("--no-local", "-c", source)
     assert done.stdout == "[(30, 'TaskError'), (50, 'ZeroDivisionError')]\n", done.stderr
     tasks = list_last_tasks(caller)
     assert [task.status for task in tasks if format_call(task.spec) == "f(50) and 1 more"][-1] == "failed"
@@ -351,7 +358,7 @@ print([type(error) for error in errors])
 
 
 def test_a_stream_needs_no_flush_and_its_error_fails_only_one_call(caller, lab):
-    caller.compare("-c", TEE)
+    caller.compare("-c", TEE, options=["--no-local"])
 
 
 def test_a_stream_needs_no_flush_on_the_own_lane(caller):
@@ -473,7 +480,7 @@ def make(step):
 def nest():
     with swarm.ProcessPoolExecutor(1) as executor, multiprocessing.Pool(1) as pool:
         return executor.submit(abs, -1).result(), pool.map(abs, [-2])
-with swarm.ProcessPoolExecutor(1, name="imported") as executor, multiprocessing.Pool() as pool:
+with swarm.ProcessPoolExecutor(2, name="imported") as executor, multiprocessing.Pool() as pool:
     print(list(executor.map(make(1), [1, 2])), pool.apply(nest))
 with joblib.parallel_config("swarm", with_local=False):
     print(joblib.Parallel(n_jobs=2)(joblib.delayed(__import__("socket").gethostname)() for _ in range(2)))

@@ -151,7 +151,7 @@ def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(call
         def call():
             return MODEL, mimetypes.read_mime_types(os.path.expanduser("~/.cache/huggingface/token")) is not None
 
-        print(*multiprocessing.Pool(1, load).apply(call))
+        print(*multiprocessing.Pool(2, load).apply(call))
     """
     done = caller.run_swarm("-c", source)
     assert done.stdout == "text/model True\n", done.stderr

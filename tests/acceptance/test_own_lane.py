@@ -249,7 +249,7 @@ if __name__ == "__main__":
     "mapping",
     [
         "multiprocessing.Pool(2).map(work, numbers)",
-        "multiprocessing.get_context('spawn').Pool(1).imap(work, numbers)",
+        "multiprocessing.get_context('spawn').Pool(2).imap(work, numbers)",
         "joblib.Parallel(2)(joblib.delayed(work)(number) for number in numbers if number != 4)",
     ],
     ids=["fork", "spawn", "loky"],
@@ -272,7 +272,7 @@ def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_chan
         import ctypes, multiprocessing, os
         def read(_):
             return os.read(ctypes.CDLL(None).open(b"data/input", os.O_RDONLY), 3)
-        print(multiprocessing.Pool(1).map(read, [0]))
+        print(multiprocessing.Pool(2).map(read, [0]))
         """
     write_files(caller.directory, {"data/input": "old", "data/other": "old", "new/input": "new", "new/other": "new"})
     assert caller.run_source(source, "--resume").stdout == "[b'old']\n"
@@ -297,7 +297,7 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
             libc = ctypes.CDLL(None)
             libc.rename(b"old", b"moved"), libc.link(b"input", b"linked"), libc.symlink(b"input", b"pointer")
             return libc.close(libc.creat(b"empty", 0o644))
-        print(multiprocessing.Pool(1).map(make, [0]))
+        print(multiprocessing.Pool(2).map(make, [0]))
         """
     write_files(caller.directory, {"old": "text", "input": "text"})
     assert caller.run_source(source, "--resume").stdout == "[0]\n"
@@ -312,7 +312,7 @@ def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(c
         import multiprocessing, subprocess
         def read(_):
             return subprocess.check_output("python -B -m tool", shell=True)
-        print(multiprocessing.Pool(1).map(read, [0]))
+        print(multiprocessing.Pool(2).map(read, [0]))
         """
     write_files(caller.directory, {"tool.py": "print(1)"})
     caller.run_source(source, "--resume")
@@ -330,7 +330,7 @@ def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_
         import multiprocessing, os
         def make(_):
             return os.system("sh start.sh")
-        print(multiprocessing.Pool(1).map(make, [0]))
+        print(multiprocessing.Pool(2).map(make, [0]))
         """
     write_files(caller.directory, {"start.sh": "(echo text > result &); until [ -s result ]; do :; done; sleep 0.1"})
     assert caller.run_source(source, "--resume").stdout == "[0]\n"
@@ -362,7 +362,7 @@ def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_wri
         os.mkdir("out")
         pathlib.Path("out/table").write_text("old")
         pathlib.Path("out/other").write_text("other")
-        with multiprocessing.Pool(1) as pool:
+        with multiprocessing.Pool(2) as pool:
             pool.apply(make)
             print(sorted(os.listdir("out")), pathlib.Path("out/table").read_text(), flush=True)
             {ending}
@@ -376,7 +376,7 @@ def test_resuming_ignores_what_a_command_writes_to_shared_paths_after_the_calls(
     source = """
         import multiprocessing, os
         os.system("rm -rf out; mkdir out")
-        with multiprocessing.Pool(1) as pool:
+        with multiprocessing.Pool(2) as pool:
             pool.apply(abs, [1])
             os.system("echo done > out/report")
         """
@@ -393,7 +393,7 @@ def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(call
             subprocess.run(["sort", "-o", f"out/{name}", name], check=True)
             return pathlib.Path("out", name).read_text()
         os.makedirs("out", exist_ok=True)
-        print(multiprocessing.Pool(1).map(copy, ["a.txt", "b.txt"], 1))
+        print(multiprocessing.Pool(2).map(copy, ["a.txt", "b.txt"], 1))
         """
     write_files(caller.directory, {"a.txt": "a", "b.txt": "b"})
     caller.run_source(source, "--files", "out", "--resume")
@@ -434,7 +434,7 @@ def test_resuming_says_nothing_about_the_files_that_the_program_moves_or_leaves_
     source = """
         import multiprocessing, os, pathlib, shutil
         os.mkdir("new")
-        with multiprocessing.Pool(1) as pool, open("new/part", "w") as file:
+        with multiprocessing.Pool(2) as pool, open("new/part", "w") as file:
             pathlib.Path("lock").touch()
             print(pool.map(abs, [1], 1), file=file)
         os.unlink("lock")
@@ -459,7 +459,7 @@ def test_calls_that_share_a_database_can_be_resumed_several_times(caller):
         def save(key, value):
             run("insert into rows values (?, ?)", key, value)
         run("create table if not exists rows (key, value)")
-        multiprocessing.Pool(1).starmap(save, {}.items(), 1)
+        multiprocessing.Pool(2).starmap(save, {}.items(), 1)
         print(*(key + str(value) for key, value in run("select * from rows")))
         """
     steps = [{"a": 1}, {"a": 1, "b": 1}, {"a": 1, "b": 1, "c": 1}, {"a": 1, "b": 1, "c": 2}, {"a": 1, "b": 1, "c": 1}]

@@ -13,12 +13,7 @@ pytestmark = pytest.mark.slow
 LIBRARIES = {
     "site-packages/physics.py": """
 G = 9.81
-MASS = 1
 UNITS = {"length": "m"}
-_steps = 1
-def set_steps(count):
-    global _steps
-    _steps = count
 OPTIONS = {"dpi": 100, "backend": object()}
 figures = {}
 _precision = 3
@@ -38,22 +33,13 @@ logging.getLogger(__name__).setLevel(logging.ERROR)
 """,
 }
 PROGRAM = """
-import json, logging, multiprocessing, operator, os, subprocess, sys, warnings
+import json, logging, multiprocessing, os, subprocess, sys, warnings
 sys.path.append(sys.path[0] + "/site-packages")
 import physics
 {idle}
 def set_up(value):
     global FACTOR
     FACTOR = value
-
-def weigh(value):
-    physics.MASS = value
-
-def be_strict(action):
-    warnings.filterwarnings(action, category=RuntimeWarning)
-
-def be_quiet(level):
-    logging.getLogger("lab").setLevel(level)
 
 def start(unit):
     physics.UNITS["length"] = unit
@@ -67,11 +53,10 @@ def find_action(category):
 
 def compute(_):
     action = find_action(UserWarning)
-    left = [physics.MASS, physics._steps, find_action(RuntimeWarning), logging.getLogger("lab").level]
     conda = subprocess.getoutput("d=con; cd $d'da'/conda-meta; ls ffmpeg*")  # a named directory would be recorded
     level = logging.getLogger().getEffectiveLevel()
     found = [physics.G, physics.OPTIONS["dpi"], physics._precision, action, level, FACTOR, conda]
-    return [*found, *left, physics.UNITS["length"]], os.urandom(8).hex()
+    return [*found, physics.UNITS["length"]], os.urandom(8).hex()
 
 if {constant} != 9.81:
     physics.G = {constant}
@@ -79,12 +64,8 @@ if {constant} != 9.81:
 physics.set_precision({setter})
 warnings.simplefilter({filter!r})
 logging.basicConfig(level={level})
-with multiprocessing.get_context("fork").Pool(1, start, [{initializer!r}]) as pool:
-    pool.apply(operator.call, [set_up, {earlier_call}])
-    pool.apply(weigh, [{earlier_constant}])
-    pool.apply(physics.set_steps, [{earlier_setter}])
-    pool.apply(be_strict, [{earlier_filter!r}])
-    pool.apply(be_quiet, [{earlier_level}])
+with multiprocessing.get_context("fork").Pool(None, start, [{initializer!r}]) as pool:
+    pool.apply(set_up, [{earlier_call}])
     print(json.dumps(pool.map(compute, range(2))))
 """
 EDITS = {
@@ -95,10 +76,6 @@ EDITS = {
     "level": (30, 20),
     "earlier_call": (10, 20),
     "conda": ("ffmpeg-6.1-h0_0.json", "ffmpeg-7.0-h0_0.json"),
-    "earlier_constant": (2, 3),
-    "earlier_setter": (4, 5),
-    "earlier_filter": ("ignore", "error"),
-    "earlier_level": (10, 40),
     "initializer": ("km", "mile"),
 }
 #: These change nothing that calls can see.
@@ -113,6 +90,7 @@ def _libraries(caller):
 
 
 def test_only_an_edit_that_calls_can_see_repeats_them(caller):
+    caller.variables["SWARM_PROCESSES"] = "1"  # so that every call sees what set_up() has assigned
     values = {name: choices[0] for name, choices in EDITS.items()} | {"idle": ""}
     earlier = None
     for edit in [None, *random.Random(80).sample([*EDITS, *IDLE_EDITS], len(EDITS) + len(IDLE_EDITS))]:
@@ -199,52 +177,50 @@ def test_calls_that_build_on_each_other_in_one_process_run_again(caller):
     assert caller.run_source(SERIAL.format(3), "--resume").stdout == "[0, 1, 3]\n"
     done = caller.run_source(SERIAL.format(5), "--resume")
     assert done.stdout == "[0, 1, 3, 6, 10]\n"
+    assert "because their pool has one process" in done.stderr
     assert "may" not in done.stderr
 
 
 SEEDS = """
-import multiprocessing, os, random, sys
-CACHE = {{}}
+import multiprocessing, random
 def start(seed):
     global RNG
     RNG = random.Random(seed)
-def reseed():
-    random.seed(os.getpid())
 def draw(_):
-    return random.random()
-def draw_own(_):
     return RNG.random()
 def draw_safely(number):
-    CACHE[number] = CACHE.get(number, 0)
-    random.seed(number)
-    return random.random()
+    return random.Random(number).random()
+multiprocessing.get_context("fork").Pool(2, start, [0]).map({}, range({}))
+"""
+
+
+@pytest.mark.parametrize(("function", "is_warned"), [("draw", True), ("draw_safely", False)])
+def test_new_calls_may_repeat_the_numbers_of_a_generator_that_the_initializer_seeds(caller, function, is_warned):
+    assert caller.run_source(SEEDS.format(function, 2), "--resume").returncode == 0
+    messages = caller.run_source(SEEDS.format(function, 4), "--resume").stderr
+    assert "Reused the results of 2 of 4 calls" in messages
+    assert ("the same numbers from the initializer's generator" in " ".join(messages.split())) == is_warned
+
+
+SET_UP = """
+import multiprocessing
 def set_up(value):
     global FACTOR
     FACTOR = value
 def scale(number):
     return FACTOR * number if number > 9 else 0
-def run(function, *initializer):
-    with multiprocessing.get_context("fork").Pool(2, *initializer) as pool:
-        pool.map(function, range({count}))
-    print("ran", function.__name__, file=sys.stderr)
-run(draw_safely, start, [0])
-run(draw, reseed)
-run(draw_own, start, [0])
-run(draw, random.seed, [0])
 with multiprocessing.get_context("fork").Pool(2) as pool:
     pool.apply(set_up, [10])
-    pool.map(scale, range({count} - 2))
+    pool.map(scale, range({}))
 """
 
 
-def test_new_calls_are_warned_of_the_state_that_reused_calls_have_not_left(caller):
-    assert caller.run_source(SEEDS.format(count=2), "--resume").returncode == 0
-    done = caller.run_source(SEEDS.format(count=4), "--resume")
-    *harmless, own, shared, last = done.stderr.split("ran draw")
-    assert "may" not in "".join(harmless)
-    assert "the same numbers from RNG" in own, done.stderr
-    assert "the same numbers from random" in shared
-    assert "scale() reads FACTOR, but the reused calls of" in last
+def test_new_calls_are_warned_of_a_global_that_reused_calls_have_not_set(caller):
+    assert caller.run_source(SET_UP.format(0), "--resume").returncode == 0
+    assert "scale() reads FACTOR, but the reused calls of" in caller.run_source(SET_UP.format(2), "--resume").stderr
+    messages = caller.run_source(SET_UP.format(2), "--resume").stderr
+    assert "they set FACTOR for later calls" in messages
+    assert "may" not in messages
 
 
 LARGE = """
@@ -348,7 +324,7 @@ def slide(): return int(WINDOWS[3, 4]), os.getpid()
 def hang(): return bool(HANGING), os.getpid()
 if __name__ == "__main__":
     for method, function in [("fork", edit), ("spawn", edit), ("fork", follow), ("fork", slide), %s]:
-        with multiprocessing.get_context(method).Pool(1, id, [ARGUMENT if method == "fork" else 0]) as pool:
+        with multiprocessing.get_context(method).Pool(2, id, [ARGUMENT if method == "fork" else 0]) as pool:
             print(*pool.apply(function))
     assert not vars(EDITING) and not vars(ARGUMENT)
     assert int(open("/proc/self/status").read().split("VmHWM:")[1].split()[0]) < 500_000

@@ -135,7 +135,7 @@ def run_readers(caller, directory, *arguments):
 def test_only_the_calls_that_have_read_a_changed_file_run_again(caller, lab):
     directory = create_inputs(caller, "exact")
     items = directory / "data/items"
-    arguments = ("--no-local", "readers.py", "items")  # one process with a mutable global would stay here
+    arguments = ("readers.py", "items")
     _, marks, _ = run_readers(caller, directory, *arguments)
 
     def resume():
@@ -291,7 +291,7 @@ def test_the_pool_names_a_changed_file_that_only_a_subprocess_has_opened(caller)
 import os, pathlib, swarm
 def read(name):
     return open(name).read() + os.popen("name=settings; cat $name.ini").read()
-print(*swarm.ProcessPoolExecutor(1, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
+print(*swarm.ProcessPoolExecutor(2, resume=True).map(read, sorted(pathlib.Path().glob("*.txt"))))
 pathlib.Path("report").write_text("done")
 """
     command = (sys.executable, "-c", source)
@@ -336,7 +336,7 @@ def test_a_command_depends_on_its_script_as_it_started_but_not_on_its_log(caller
 import os, swarm
 def run(command):
     os.system(command)
-pool = swarm.ProcessPoolExecutor(1, resume=True)
+pool = swarm.ProcessPoolExecutor(2, resume=True)
 for command in ("echo a >> commands.log", "echo b >>commands.log", "sh edited.sh"):
     pool.submit(run, command).result()
 """
@@ -352,7 +352,7 @@ import os, swarm
 def append(name):
     with open("appended.log", "a") as log:
         log.write(open(name).read())
-pool = swarm.ProcessPoolExecutor(1, resume=True)
+pool = swarm.ProcessPoolExecutor(2, resume=True)
 for name in filter(os.path.exists, ["new.txt", "old.txt"]):
     pool.submit(append, name).result()
 """

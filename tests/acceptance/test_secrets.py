@@ -146,7 +146,7 @@ def test_a_later_call_may_name_a_variable(caller, lab):
     source = """
 def first(): return 1
 def second(): return os.popen("echo $DB_PW").read()
-pool = multiprocessing.Pool(1)
+pool = multiprocessing.Pool(2)
 print(pool.apply(first), pool.apply(second))
 """
     messages, functions = compare(caller, source)
@@ -161,7 +161,7 @@ def sort(): return os.popen("sort /dev/null").read()
 os.system("mkdir -p tools; ln -sf /bin/echo tools/sort")
 for function, name, value in ((portable, "MPLBACKEND", "svg"), (sort, "PATH", "tools:" + os.environ["PATH"])):
     os.environ[name] = value
-    with multiprocessing.Pool(1) as pool:
+    with multiprocessing.Pool(2) as pool:
         print(pool.apply(function))
 """
     messages, functions = compare(caller, source)
@@ -176,7 +176,7 @@ def in_shell(): return os.popen(COMMAND).read()
 def in_copy(name): return dict(os.environ).get(name, "a wrong default")
 def elsewhere(): return os.popen("echo $REGION").read(), "REGION" in dict(os.environ)
 for function, args in ((elsewhere, []), (in_shell, []), (in_copy, ["OPENAI"])):
-    with multiprocessing.Pool(1) as pool:
+    with multiprocessing.Pool(2) as pool:
         print(pool.apply(function, args))
 """
     messages, _ = compare(caller, source)

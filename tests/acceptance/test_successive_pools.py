@@ -27,8 +27,8 @@ def run_alone(function, *args):
 
 
 def run(caller, source, *options, **variables):
-    """Run a program, and return the JSON that it prints."""
-    done = caller.run_swarm(*options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
+    """Run a program on workers, and return the JSON that it prints."""
+    done = caller.run_swarm("--no-local", *options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
@@ -70,7 +70,7 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
     """
     # Bob is last, because a sandbox waits only a few seconds for its next pool, and his may take longer to start.
     keys = [lab.keys[name] for name in ("alice", "alice", "bob")]
-    process = caller.start(SWARM, "python", "-c", PREAMBLE + textwrap.dedent(source))
+    process = caller.start(SWARM, "python", "--no-local", "-c", PREAMBLE + textwrap.dedent(source))
     output, errors = process.communicate(" ".join(keys))
     alice, alice_again, bob = json.loads(output or pytest.fail(errors))
     assert alice == alice_again != bob
@@ -193,7 +193,7 @@ def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller, lab):
         next(one for one in gc.get_objects() if type(one).__name__ == "Bundle").renew()
         print([*counts, pool.apply(count), pool.apply(count)])
     """
-    assert run(caller, source, "--no-local") == [1, 2, 1, 2]
+    assert run(caller, source) == [1, 2, 1, 2]
 
 
 def test_a_pool_connects_again_after_one_that_was_stopped(caller, lab):

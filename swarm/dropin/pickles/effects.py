@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 import random
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
@@ -12,14 +12,12 @@ from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import GENERATOR_TYPES
-from swarm.dropin.pickles.stores import list_stores, resolve
+from swarm.dropin.pickles.stores import list_stores
 from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
 
 __all__: list[str] = []
 
 _SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
-#: A seed that is computed from one of these names differs between runs.
-_ENTROPY: Final = frozenset({"datetime", "getpid", "os", "secrets", "time", "urandom", "uuid"})
 _METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)
 
 
@@ -34,9 +32,7 @@ class Effects:
         changed: Those that it changes in place, also through their methods or by passing them to a function.
         draws: The modules from whose global generators it draws.
         has_seed: It seeds or creates a generator.
-        seeded: The modules and globals whose generators it gives a seed that is the same in each run.
         functions: The function, and those of the program that it names.
-        libraries: The other modules that they name, or whose objects they name.
     """
 
     def __init__(self, function: object, passed: Iterable[object] = ()) -> None:
@@ -44,10 +40,7 @@ class Effects:
         self.assigned: Final[set[Global]] = set()
         self.changed: Final[set[Global]] = set()
         self.draws: Final[set[str]] = set()
-        self.seeded: Final[set[str]] = set()
         self.functions: Final[set[FunctionType]] = set()
-        self.libraries: Final[set[str]] = set()
-        self._add_library(function)
         self.has_seed = getattr(function, "__name__", None) in _SEEDING
         pending = [*list_functions(function), *(one for one in passed if type(one) is FunctionType)]
         while pending:
@@ -57,13 +50,6 @@ class Effects:
                 for use in list_function_uses(function.__code__):
                     pending += list_functions(self._add(use, function.__globals__))
                     self.changed.update(list_passed_changes(use, function.__globals__))
-                self.seeded.update(_list_seeded(list_function_uses(function.__code__), function.__globals__))
-
-    def _add_library(self, value: object) -> None:
-        """Record the library from which an object comes."""
-        module = getattr(value if is_definition(value) else type(value), "__module__", None)
-        if isinstance(module, str) and not is_own(module):
-            self.libraries.add(module)
 
     def _add(self, use: Use, namespace: Mapping[str, Any]) -> object:
         """Record a use, and return the program's object that it names."""
@@ -76,9 +62,7 @@ class Effects:
         elif generator := find_generator(value):
             self.draws.add(generator)
         if not is_own(module):
-            self.libraries.add(module)
             return None
-        self._add_library(value)
         key = Global(module, path[0])
         if path == ("globals",) and module != MAIN:  # a module of settings may update all of them in that way
             self.changed.update(Global(module, name) for name in list(get_namespace(module)))
@@ -97,22 +81,6 @@ def list_passed_changes(use: Use, namespace: Mapping[str, Any]) -> Iterator[Glob
         module, path = store.address
         if store.is_passed and is_own(module):
             yield Global(module, path[0])
-
-
-def find_seeded(function: object) -> str | None:
-    """Return the module whose global generator a function seeds."""
-    modules = (module for module in ("random", "numpy.random") if get_namespace(module).get("seed") is function)
-    return None if function is None else next(modules, None)
-
-
-def _list_seeded(uses: Sequence[Use], namespace: Mapping[str, Any]) -> Iterator[str]:
-    for use in uses:
-        if use.action is Action.CALL and use.path[-1] in _SEEDING and use.sources and not use.sources & _ENTROPY:
-            yield from filter(None, [find_seeded(resolve(use.locate(namespace)))])
-            for other in uses:
-                if other.action is Action.ASSIGN and other.line == use.line:
-                    module, path = other.locate(namespace)
-                    yield str(Global(module, path[0]))
 
 
 def list_functions(value: Any) -> Iterator[FunctionType]:

@@ -188,7 +188,7 @@ class Gaps:
         if self.is_sharing or function in self.router.stopped:
             return True
         is_new = (function, type(error).__name__) not in self._confirmed
-        return is_new and isinstance(error, Exception) and not self.router.is_ordered
+        return is_new and isinstance(error, Exception)
 
     def _needs_host(self, report: EnvironmentReport) -> bool:
         """Return whether calls would not work here. If the own lane has their function too, they must."""

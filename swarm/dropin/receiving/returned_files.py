@@ -158,11 +158,11 @@ class Returned:
                     return obstacle
         return None
 
-    def find_changed_input(self, index: int, *, is_ordered: bool) -> Obstacle | None:
-        """Check a call's fetched files. Unless calls run in order, others add to its listings under Python too."""
+    def find_changed_input(self, index: int) -> Obstacle | None:
+        """Check a call's fetched files. Other calls add to its listings under Python too."""
         versions = {} if self.seen is None else self.seen.calls.get(index, {})
         for path, use, version in select_versions(versions, versions):
-            if (is_ordered or use is not Use.LISTED) and not is_unchanged(path, use, version):
+            if use is not Use.LISTED and not is_unchanged(path, use, version):
                 return reasons.CHANGED_INPUT.about(_show(path))
         if linked := _find_linked(select_versions(versions, versions)):
             return reasons.LINKED_FILE.about(_show(linked))

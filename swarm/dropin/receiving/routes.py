@@ -262,11 +262,8 @@ class Outcomes:
         can_move = gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False
         try:
             if not author.is_reused:  # an earlier call of its chunk may have written one of its inputs meanwhile
-                is_ordered = gaps is not None and gaps.router.is_ordered
                 gap = self._files.find_held_input(index, author, can_move=can_move)
-                self._report_input(
-                    gap or self._files.find_changed_input(index, is_ordered=is_ordered), can_move=can_move
-                )
+                self._report_input(gap or self._files.find_changed_input(index), can_move=can_move)
             gap = self.verdict.find_failed_step(index)
             self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused, gap=gap)
         except NeedsThisMachine as exc:

@@ -7,7 +7,7 @@ import operator
 import pkgutil
 import signal
 import sys
-from collections.abc import Hashable, Iterator
+from collections.abc import Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
@@ -19,9 +19,8 @@ from swarm.dropin.encoding.pickling import MAIN, is_definition, pickle_alone
 from swarm.dropin.guest.batches import CHANGED_GLOBALS
 from swarm.dropin.guest.layers import import_submodule, set_global
 from swarm.dropin.job.swarms import OtherMachines
-from swarm.dropin.keys.inheritance import list_seeded
+from swarm.dropin.keys.fingerprints import read_seeded_state
 from swarm.dropin.names import name_function, unwrap_partial
-from swarm.dropin.pickles.call_settings import list_settings
 from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.library_sites import OPTIONS, Variable, list_module_uses
@@ -141,19 +140,14 @@ class Imitation:
 
     def _check_values(self) -> None:
         """Check for state that no source shows, because compiled code keeps or changes it."""
-        processes = self._pool.processes
-        # One worker is no faster than one local process, so a mere doubt is enough. It does not justify a warning.
-        is_serial = processes.max_workers == 1 and self._pool.placement.falls_back
         for key, value in self._state.values.items():
-            if processes.is_fork and id(value) in self._state.snapshot.filled_caches:
+            if self._pool.processes.is_fork and id(value) in self._state.snapshot.filled_caches:
                 self._refuse(reasons.FILLED_CACHE.about(key))
-            if is_serial and not issubclass(type(value), Hashable) and not key.name.endswith("__"):
-                self._refuse(reasons.MUTABLE_GLOBAL.about(key))
 
     def _check_effects(self) -> None:
         initializer = Effects(self._initializer)
         earlier = set(self._effects)
-        seeded = list_seeded(self._program, is_fork=self._pool.processes.is_fork)
+        seeded = _list_seeded(self._program, is_fork=self._pool.processes.is_fork)
         for key, function in list(self._program.state.called.items()):
             if key in earlier:
                 continue
@@ -169,19 +163,19 @@ class Imitation:
                         f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed."
                     )
             self._check_views(effects)
-            self._swarm.has_state |= self._leaves_state(function, effects)
+            self._swarm.has_state |= self._leaves_state(effects)
             self._effects[key] = name, effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
             self._check_options(initializer)
 
-    def _leaves_state(self, function: object, effects: Effects) -> bool:
+    def _leaves_state(self, effects: Effects) -> bool:
         processes = self._pool.processes
         if not self._pool.options.places:
             return False
         if processes.initializer is not None or processes.max_workers == 1:
             return True
-        return bool(effects.assigned or effects.changed or effects.seeded or any(list_settings(function, effects)))
+        return bool(effects.assigned or effects.changed)
 
     def _check_single_process(self, function: object, initializer: Effects, unseeded: list[str]) -> None:
         reachable = {one for one in self._state.values.values() if type(one) is FunctionType}
@@ -348,6 +342,19 @@ class Imitation:
             return False
         self._state.add_global(*key)
         return True
+
+
+def _list_seeded(program: Globals, *, is_fork: bool) -> set[str]:
+    """Return the modules whose global generators the own processes would start with a seed."""
+    script = program.script
+    if script is None:  # a fork reseeds random, but not NumPy
+        return {"numpy.random"} if is_fork and read_seeded_state() else set()
+    seeded = set()
+    for use in list_module_uses(MAIN):
+        if use.action is Action.CALL and use.path[-1] == "seed" and not (use.function or script.is_guarded(use.line)):
+            module, path = use.locate(get_namespace(MAIN))
+            seeded.add(module if path == ("seed",) else "")
+    return seeded
 
 
 def _find_path(function: FunctionType) -> str | None:

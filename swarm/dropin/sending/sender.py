@@ -14,7 +14,6 @@ from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.dropin import reasons
-from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.encoding.pickling import pickle_alone
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
@@ -27,9 +26,7 @@ from swarm.dropin.keys.fingerprints import list_dependencies
 from swarm.dropin.lanes.job import JobLane
 from swarm.dropin.names import name_program
 from swarm.dropin.pickles.digests import digest_stable
-from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Copies, Part, Parts, are_plain
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import Placement
@@ -284,7 +281,6 @@ class Sender:
         self._unsent += filter(None, [self._state.take_layer()])
         if self._imitation is not None:
             self._imitation.check_calls()
-            self._check_process_id()
         self._is_interrupted = False
         if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
             self._has_arguments = True
@@ -303,15 +299,6 @@ class Sender:
         for layer in self._unsent:
             self.swarm.announce(layer, self._state)
         self._upload_layers()
-
-    def _check_process_id(self) -> None:
-        if "getpid" in self._state.names:
-            values = (*self._state.values.values(), *list(self.program.state.called.values()))
-            functions = {function for value in values for function in list_functions(value)}
-            if relies_on_process_id(one for one in functions if is_own(one.__globals__.get("__name__", ""))):
-                self._pool.router.add_caveat(
-                    "os.getpid() is the same in every sandbox.", "Do not use it as a seed or a name."
-                )
 
     def _upload_layers(self) -> None:
         """Upload the unsent layers as one part, or separately if joining them would copy a large one."""

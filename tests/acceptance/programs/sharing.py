@@ -32,7 +32,7 @@ if __name__ == "__main__":
     with multiprocessing.Pool(2) as pool:
         pool.map(count, range(5))
     queue = multiprocessing.Queue()
-    with multiprocessing.Pool(1, announce, [queue]):
+    with multiprocessing.Pool(2, announce, [queue]):
         print(queue.get())
     with multiprocessing.Manager() as manager, ProcessPoolExecutor() as executor:
         print(list(executor.map(add_squares, [3, 4], chunksize=2)))

@@ -1,18 +1,13 @@
 """The confirmation of workers' exceptions, and the warnings that depend on where calls run."""
 
 import os
-import random
-import subprocess
-from pathlib import Path
 from types import SimpleNamespace
 
-import psutil
 import pytest
 
 from swarm.api.results import Result
 from swarm.content.call_reports import encode_report
 from swarm.content.environment import EnvironmentReport, Kind, Supervision
-from swarm.dropin.checking.process_ids import relies_on_process_id
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.receiving.gaps import Gaps
@@ -22,10 +17,8 @@ from swarm.model import Reason, Status
 FAILURE = Result(task="task", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR)
 
 
-def create_gaps(*, is_isolated=True, is_sharing=False, is_ordered=False):
-    return Gaps(
-        Router(Placement.BOTH if is_sharing else Placement.WORKERS, is_ordered=is_ordered), lambda _: is_isolated
-    )
+def create_gaps(*, is_isolated=True, is_sharing=False):
+    return Gaps(Router(Placement.BOTH if is_sharing else Placement.WORKERS), lambda _: is_isolated)
 
 
 @pytest.mark.parametrize("is_sharing", [False, True])
@@ -60,9 +53,8 @@ def test_a_supervised_call_is_repeated_unless_it_has_had_an_effect_or_needs_its_
     assert can_repeat(1, (Kind.HOST_PATH, "1/ /only/on/the/host")) == is_sharing
 
 
-@pytest.mark.parametrize("options", [{"is_isolated": False}, {"is_ordered": True}])
-def test_a_call_is_not_repeated_if_that_could_repeat_or_reorder_effects(options):
-    assert create_gaps(**options).judge_error("f", 1, FAILURE, ValueError()) is None
+def test_a_call_is_not_repeated_if_that_could_repeat_effects():
+    assert create_gaps(is_isolated=False).judge_error("f", 1, FAILURE, ValueError()) is None
 
 
 def test_a_worker_that_stops_every_call_does_not_keep_its_function_for_ever():
@@ -85,79 +77,3 @@ def test_a_caveat_waits_until_it_is_released(monkeypatch):
     assert logged == [other]
     router.release_caveats()
     assert logged == [other, f"Results may differ: {caveat}"]
-
-
-def record(number):
-    random.seed(number)
-    pid = os.getpid()
-    print(f"process {pid} has started")
-    with open("log.txt", "a") as file:
-        print(pid, file=file)
-    return {"by": f"host:{pid}"}
-
-
-def seed_directly():
-    random.seed(os.getpid())
-
-
-def mix():
-    return os.getpid() * 7919
-
-
-def seed_through_a_function(number):
-    value = mix() + number
-    return random.Random(value)
-
-
-def simulate(count, start):
-    return random.Random(start).sample(range(9), count)
-
-
-def seed_through_a_parameter():
-    return simulate(3, os.getpid())
-
-
-def seed_a_command():
-    subprocess.run(["simulate", "--seed", str(os.getpid())], check=True)
-
-
-def run():
-    return os.getpid()
-
-
-def measure_memory():
-    return psutil.Process(os.getpid()).memory_info().rss / 2**20
-
-
-def name_a_file():
-    name = f"part-{os.getpid()}.csv"
-    print(name)
-
-
-def name_a_directory():
-    return Path("out") / str(os.getpid())
-
-
-def join_a_path():
-    return os.path.join("out", str(os.getpid()))
-
-
-@pytest.mark.parametrize(
-    ("functions", "expected"),
-    [
-        ([record], False),
-        ([mix], False),
-        ([measure_memory], False),
-        ([run], False),
-        ([seed_directly], True),
-        ([simulate, seed_through_a_parameter], True),
-        ([seed_a_command], True),
-        ([mix, seed_through_a_function], True),
-        ([name_a_file], True),
-        ([name_a_directory], True),
-        ([join_a_path], True),
-        ([eval("lambda: os.getpid()")], True),  # noqa: S307 -- it has no source
-    ],
-)
-def test_only_a_seed_or_a_name_relies_on_the_process_id(functions, expected):
-    assert relies_on_process_id(functions) == expected

@@ -34,11 +34,12 @@ def consume(number):
 os.makedirs("results", exist_ok=True)
 numbers = sorted(map(int, os.listdir("data/items")))
 results = {}
-# With several processes, one might get only a single call of some kind, and could not tell that call's own input.
-with multiprocessing.Pool(1 if "items" in sys.argv else 2, reading.start) as pool:
+with multiprocessing.Pool(2, reading.start) as pool:
     calls = {f"{way} {one}": (way, f"data/items/{one}") for way in ("python", "command") for one in numbers}
     calls |= {f"library {one}": ("library", one) for one in numbers}
-    results.update(zip(calls, pool.starmap(read_item, calls.values()), strict=True))
+    # A process that gets only a single call of some kind cannot tell that call's own input.
+    size = len(calls) if "items" in sys.argv else None
+    results.update(zip(calls, pool.starmap(read_item, calls.values(), size), strict=True))
     if "items" not in sys.argv:
         for function in (produce, consume):
             names = [f"{function.__name__} {one}" for one in numbers]

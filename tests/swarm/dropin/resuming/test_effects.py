@@ -75,7 +75,7 @@ for way in sys.argv[1:]:
         SharedMemory(MEMORY, create=True, size=4).close()
     elif way == "anonymous":
         sys.view = numpy.frombuffer(mmap.mmap(-1, 4), "u1")
-    with multiprocessing.Pool(1, start, [way]) as pool:
+    with multiprocessing.Pool(None, start, [way]) as pool:
         for number in range(int(os.environ["CALLS"])):
             if pool.apply(call, [way, number]) != os.getpid():
                 reused.append(way)
@@ -119,7 +119,7 @@ def run(directory, stdout, ways, calls):
     done = subprocess.run(
         [programs / "swarm", "python", "--resume", "main.py", *ways],
         cwd=directory,
-        env={"HOME": str(directory), "PATH": f"{programs}:/usr/bin:/bin", "CALLS": str(calls)},
+        env={"SWARM_PROCESSES": "1", "HOME": str(directory), "PATH": f"{programs}:/usr/bin:/bin", "CALLS": str(calls)},
         stdout=writer,
         stderr=subprocess.PIPE,
         text=True,
