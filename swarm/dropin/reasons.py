@@ -160,6 +160,9 @@ FAILED_PICKLING: Final = Obstacle(
     "a value whose pickling crashes, hangs or needs too much memory",
     "To let workers help, create it in the pool's initializer.",
 )
+OLDER_WORKERS: Final = Obstacle(
+    USED, "a set or a NaN that older workers cannot copy exactly", "Ask a worker's owner to upgrade task-swarm."
+)
 UNPICKLABLE_INITIALIZER: Final = Obstacle(
     USED, "an initializer that cannot be pickled ({})", "Let the initializer create such objects itself."
 )

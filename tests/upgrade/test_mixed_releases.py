@@ -108,13 +108,13 @@ SETS = [set([7, 15]), frozenset([7, 15])]
 ROWS = [math.nan, numpy.nan]  # the call does not use NumPy, so the worker lacks it
 def describe():
     return [*map(list, SETS)], math.nan in ROWS, ROWS
-with swarm.ProcessPoolExecutor(2, with_local=False) as pool:
+with swarm.ProcessPoolExecutor(2) as pool:
     print(*pool.submit(describe).result())
 """
 
 
-@pytest.mark.parametrize("caller", ["oldest worker"], indirect=True)
-def test_an_old_worker_keeps_the_order_of_sets_and_the_identity_of_nans(caller, tmp_path):
+@pytest.mark.parametrize("caller", ["old caller", "old worker", "old root"], indirect=True)
+def test_sets_keep_their_order_and_nans_their_identity(caller, tmp_path, request):
     (tmp_path / "inherited.py").write_text(INHERITED)
     earlier = count_completed(caller)
 
@@ -122,7 +122,9 @@ def test_an_old_worker_keeps_the_order_of_sets_and_the_identity_of_nans(caller, 
 
     assert done.returncode == 0, done.stderr
     assert done.stdout == "[[15, 7], [15, 7]] True [nan, nan]\n"
-    assert count_completed(caller) > earlier, done.stderr
+    runs_here = request.node.callspec.params["caller"] == "old worker"
+    assert (count_completed(caller) == earlier) == runs_here, done.stderr
+    assert ("older workers" in done.stderr) == runs_here
 
 
 SHARING = """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import enum
 import os
 from collections import OrderedDict
@@ -29,6 +30,7 @@ from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import ARGUMENTS_TAG, NO_BUFFER, ROW_PADDING, ROWS_TAG, Position, RecordWriter
+from swarm.content.serialization.ordered_sets import OrderedCopy
 
 __all__: list[str] = []
 
@@ -78,6 +80,8 @@ class Encoder:
             self._write_mapping(value, depth, keeps_tuples or kind is OrderedDict)
         elif kind is set or kind is frozenset:
             self._write_node(kind.__name__, _sort_if_possible(value) if self._sorts_sets else list(value), depth)
+        elif issubclass(kind, OrderedCopy):
+            self._write(copy.copy(value), depth, keeps_tuples)
         elif kind in self._keys:
             self._write_instance(value, depth)
         elif kind is InputFile:

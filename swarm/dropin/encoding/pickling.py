@@ -25,7 +25,16 @@ from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime, timedelta
 from importlib.machinery import PathFinder
 from pathlib import Path
-from types import BuiltinFunctionType, CellType, CodeType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import (
+    BuiltinFunctionType,
+    CellType,
+    CodeType,
+    FunctionType,
+    GetSetDescriptorType,
+    MethodType,
+    ModuleType,
+    SimpleNamespace,
+)
 from typing import Any, Final
 from uuid import UUID
 
@@ -79,10 +88,6 @@ CLASS_IDS: Final = _cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
 track_class: Final = _cloudpickle._get_or_create_tracker_id
 
 
-def _sort_set(constant: object) -> object:
-    return Reduced(frozenset, (sorted(constant, key=repr),)) if type(constant) is frozenset else constant
-
-
 @pin
 def _read_line(text: str) -> int:
     return int(text.removeprefix(VOLATILE))
@@ -126,8 +131,6 @@ class Pickler(_Base):  # type: ignore[misc]
 
     reduce_argument: Reducer | None = None
     _adds_slots = True
-    #: A fingerprint must not depend on the order of the sets in some code.
-    _sorts_constants = True
 
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
@@ -174,6 +177,10 @@ class Pickler(_Base):  # type: ignore[misc]
             return getattr, (value.__self__, value.__name__)  # cloudpickle would copy a library's class method
         return self._reduce_with_cloudpickle(value)
 
+    def reduce_literal(self, literal: frozenset[object]) -> object:
+        """Return the substitute for a set in some code. A fingerprint must not depend on its order."""
+        return Reduced(frozenset, (sorted(literal, key=repr),))
+
     def _reduce_definition(self, value: Any) -> tuple[object, ...] | None:
         """Reduce a function or a named type of the main module."""
         kind = type(value)
@@ -205,8 +212,8 @@ class Pickler(_Base):  # type: ignore[misc]
             args = list(args)
             args[_FILENAME_INDEX] = value.co_filename.replace("/./", "/")  # as after "python ./script.py"
             args[_FIRST_LINE_INDEX] = Reduced(_read_line, (f"{VOLATILE}{value.co_firstlineno:032}",))
-            if self._sorts_constants:
-                args[_CONSTANTS_INDEX] = tuple(map(_sort_set, value.co_consts))
+            constants = (self.reduce_literal(one) if type(one) is frozenset else one for one in value.co_consts)
+            args[_CONSTANTS_INDEX] = tuple(constants)
             return build, tuple(args)
         reduced = (self.reduce_argument and self.reduce_argument(value)) or super().reducer_override(value)
         match reduced:
@@ -328,6 +335,12 @@ def is_filled_cache(value: Any) -> bool:
 def is_definition(value: object) -> bool:
     """Return whether a value is a function or a class. ``isinstance`` would evaluate a lazy proxy."""
     return issubclass(type(value), (type, FunctionType, BuiltinFunctionType, _CACHED_FUNCTION))
+
+
+def has_plain_namespace(kind: type) -> bool:
+    """Return whether reading an object's ``__dict__`` runs no code. That of a lazy proxy is a property."""
+    descriptors = (vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base))
+    return bool(kind.__dictoffset__) and type(next(descriptors, None)) is GetSetDescriptorType
 
 
 def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:

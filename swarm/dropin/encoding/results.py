@@ -8,6 +8,7 @@ another fills it.
 
 from __future__ import annotations
 
+import copy
 import enum
 import functools
 import reprlib
@@ -28,6 +29,7 @@ from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import RESULT_TAG
+from swarm.content.serialization.ordered_sets import OrderedCopy
 from swarm.content.signed_pickles import is_signed_pickle, sign_pickle
 from swarm.dropin.encoding import result_classes as classes
 from swarm.dropin.encoding.result_conversions import Conversion, find_conversion
@@ -123,7 +125,7 @@ def _is_array(value: object) -> bool:
 
 def _list_children(value: Any) -> Iterable[Any]:
     kind = type(value)
-    if kind not in _CONTAINERS:
+    if kind not in _CONTAINERS and not issubclass(kind, OrderedCopy):
         return value.flat if _is_array(value) and value.dtype.kind == "O" else ()
     if isinstance(value, dict):
         return chain(value, value.values())
@@ -199,6 +201,7 @@ class _Packer:
         self._known: dict[int, tuple[int, object]] = {}
         self._classes: dict[type, int] = {}
         self._converting: set[int] = set()
+        self._plain_sets: dict[int, tuple[object, object]] = {}
 
     def pack(self, value: object) -> list[list[Any]]:
         """Return the steps of a value, the last of which produces it."""
@@ -236,6 +239,10 @@ class _Packer:
         return self._add(action, "".join(marks), *items)
 
     def _walk(self, value: Any) -> _Walk:
+        if issubclass(type(value), OrderedCopy):  # each reference must lead to the same plain set
+            if id(value) not in self._plain_sets:
+                self._plain_sets[id(value)] = copy.copy(value), value
+            value, _ = self._plain_sets[id(value)]
         if id(value) not in self._known:
             index = yield from self._walk_new(value)
             self._known.setdefault(id(value), (index, value))

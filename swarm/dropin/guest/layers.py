@@ -37,6 +37,11 @@ def is_child() -> bool:
     return bool(PROCESS.has_run) or any(module and module.parent_process() for module in modules)
 
 
+class _LayerUnpickler(pickle.Unpickler):
+    def persistent_load(self, replacement: tuple[object]) -> object:
+        return replacement[0]
+
+
 class LayerReader:
     """The loader of one ``State``'s layers. It is also the file that its unpickler reads.
 
@@ -49,7 +54,7 @@ class LayerReader:
         self.number = number
         self.count = 0
         self._file: io.BufferedIOBase = io.BytesIO()
-        self._unpickler: Final = pickle.Unpickler(self)  # noqa: S301 -- this process runs the requester's code anyway
+        self._unpickler: Final = _LayerUnpickler(self)
 
     def read(self, size: int) -> bytes:
         return self._file.read(size)

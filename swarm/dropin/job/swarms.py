@@ -19,7 +19,7 @@ import attrs
 from swarm.api.results import Result
 from swarm.code.copying import Copying, choose_copying
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, VERDICT_LABEL, LocalCall, SentCode
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, REPLACEMENTS_LABEL, VERDICT_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL
@@ -73,8 +73,8 @@ __all__: list[str] = []
 #: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
 _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
-#: A task may require labels for Python, the layout, the processor and isolation.
-_OWN_LABELS: Final = 4
+#: A task may require labels for Python, the layout, the processor, isolation and replacements.
+_OWN_LABELS: Final = 5
 #: The list of all workers costs the root more than their count.
 _LISTING_INTERVAL_S: Final = 5.0
 _ENCODING_HINT: Final = "Pass encoding=... to it, or set PYTHONUTF8=1."
@@ -255,6 +255,14 @@ class OtherMachines(SharedSwarm):
         has_room = len(options.labels) + _OWN_LABELS < MAX_REQUIRED_LABELS
         if has_room and self._count_suitable(run, VERDICT_LABEL).workers >= support.workers:
             self._labels = (*self._labels, VERDICT_LABEL)
+
+    def require_replacements(self, run: Run) -> None:
+        """Keep later tasks from the workers of earlier releases, or raise ``NeedsThisMachine`` if there is no other."""
+        if REPLACEMENTS_LABEL in self._labels:
+            return
+        if self._count_suitable(run).workers and not self._count_suitable(run, REPLACEMENTS_LABEL).workers:
+            raise NeedsThisMachine(reasons.OLDER_WORKERS)
+        self._labels = (*self._labels, REPLACEMENTS_LABEL)
 
     def _wait_for_workers(self, run: Run) -> KindSupport:
         labels = self.job_options.labels

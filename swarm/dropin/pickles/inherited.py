@@ -1,38 +1,34 @@
 """The pickles of values that a standard pool's processes inherit or import, and so never pickle.
 
 An ordinary pickle changes the order of a set, and copies a NaN, which ``x is np.nan`` and ``x in values`` can tell.
-Only ``persistent_id`` can replace these types, but workers of earlier releases cannot load its opcode. Each ID is
-therefore the replacement itself with a marker, and the opcodes from that marker on are exchanged afterwards.
+Only ``persistent_id`` can replace these types. Each ID is a tuple of the replacement, which the unpickler unpacks.
 """
 
 from __future__ import annotations
 
 import io
 import math
-import os
+import operator
 import pickle
+import random
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from typing import Any, Final
 
+from swarm.content.serialization.ordered_sets import create_set, fill_set
 from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.constants import Constants
-from swarm.dropin.pickles.set_order import reduce_set
 
 __all__: list[str] = []
 
-#: It is random, so that no data contains it. Its last byte keeps its length the same.
-_MARKER_BYTES: Final = os.urandom(11) + b"\1"
-_MARKER: Final = int.from_bytes(_MARKER_BYTES, "little")
-_END_OF_ID: Final = pickle.LONG1 + bytes([12]) + _MARKER_BYTES + pickle.TUPLE2 + pickle.MEMOIZE + pickle.BINPERSID
-#: This leaves only the replacement on the stack. It has the same length, and also adds one entry to the memo.
-_PADDING: Final = pickle.LONG1 + bytes([13]) + bytes(13) + pickle.MEMOIZE + pickle.POP
 #: A worker has NumPy only if calls use it.
 _FIND_NAN: Final = "__import__(name).nan if name in sys.modules or finder.find_spec(name) else float('nan')"
+#: Shuffling this many members in all takes about 20 ms, and finds the order of nearly every short literal.
+_MAX_SHUFFLED_MEMBERS: Final = 50_000
 
 
 class _Replacement:
@@ -43,15 +39,25 @@ class _Replacement:
         self.reduction: Final = reduction
 
 
-class _StepPickler(BulkPickler):
+class StepPickler(BulkPickler):
+    """A pickler of a layer's steps.
+
+    Attributes:
+        has_replacements: Only workers with ``REPLACEMENTS_LABEL`` can load its pickles.
+    """
+
+    has_replacements = False
+    _is_global = False
+
     def dump(self, step: Any) -> None:
-        self._sorts_constants = step[0] is not set_global
+        self._is_global = step[0] is set_global
         super().dump(step)
 
+    def reduce_literal(self, literal: frozenset[object]) -> object:
+        return literal if self._is_global else super().reduce_literal(literal)
 
-class InheritedPickler(_StepPickler):
-    """A pickler of a layer's steps."""
 
+class InheritedPickler(StepPickler):
     def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._replacements: Final[dict[int, _Replacement]] = {}
         self._constants: Final = Constants()
@@ -59,22 +65,19 @@ class InheritedPickler(_StepPickler):
         self._ordinary_sets: Final[dict[int, object]] = {}
         super().__init__(known, inspect)
 
-    def dumps_all(self, values: Iterable[object], prefix: bytes = b"", suffix: bytes = b"") -> bytes:
-        data = super().dumps_all(values, prefix, suffix)
-        return data.replace(_END_OF_ID, _PADDING) if self._replacements else data
-
-    def persistent_id(self, value: Any) -> tuple[_Replacement, int] | None:
+    def persistent_id(self, value: Any) -> tuple[_Replacement] | None:
         kind = type(value)
         may_differ = kind is set or kind is frozenset or (kind is float and math.isnan(value))
         if not may_differ or id(value) in self._ordinary_sets:
             return None
         if id(value) not in self._replacements:
-            reduction = _reduce_nan(value) if kind is float else reduce_set(value)
+            reduction = _reduce_nan(value) if kind is float else _reduce_set(value)
             if reduction is None:
                 self._ordinary_sets[id(value)] = value
                 return None
             self._replacements[id(value)] = _Replacement(value, reduction)
-        return self._replacements[id(value)], _MARKER
+            self.has_replacements = True
+        return (self._replacements[id(value)],)
 
     def reducer_override(self, value: Any) -> Any:
         kind = type(value)
@@ -83,12 +86,22 @@ class InheritedPickler(_StepPickler):
         reduced = super().reducer_override(value)
         if reduced is not NotImplemented:
             return reduced
-        if issubclass(kind, (set, frozenset)) and kind not in self.dispatch_table:
-            return reduce_set(value) or NotImplemented
-        return self._constants.reduce(value) or NotImplemented
+        if not issubclass(kind, (set, frozenset)) or kind in self.dispatch_table:
+            return self._constants.reduce(value) or NotImplemented
+        if reduced := _reduce_set(value):
+            self.has_replacements = True
+        return reduced or NotImplemented
+
+    def reduce_literal(self, literal: frozenset[object]) -> object:
+        """Prefer a plain set with the same order, because the sets that some code builds from it inherit its layout."""
+        members = _find_insertion_order(literal) if self._is_global else None
+        if members is None:
+            return super().reduce_literal(literal)
+        # A code object rebuilds a set whose strings are not interned.
+        return Reduced(frozenset, ([Reduced(sys.intern, (one,)) if type(one) is str else one for one in members],))
 
 
-class LokyPickler(_StepPickler):
+class LokyPickler(StepPickler):
     """A pickler of layers for loky, whose processes unpickle the main module's globals, but import the others.
 
     The two kinds share no objects. Imported globals therefore have their own memo, in a second unpickler.
@@ -97,7 +110,9 @@ class LokyPickler(_StepPickler):
     def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._imported: Final = InheritedPickler(known, inspect)
         self._file: Final = Reduced(io.BytesIO, ())
-        self._unpickler: Final = Reduced(pickle.Unpickler, (self._file,))
+        # Workers of earlier releases have no such class.
+        kind = Reduced(type, ("Unpickler", (pickle.Unpickler,), {"persistent_load": operator.itemgetter(0)}))
+        self._unpickler: Final = Reduced(operator.call, (kind, self._file))
         super().__init__(known, inspect)
 
     def dump(self, step: Any) -> None:
@@ -106,6 +121,7 @@ class LokyPickler(_StepPickler):
             super().dump(step)
             return
         data = self._imported.dumps(step)
+        self.has_replacements = self._imported.has_replacements
         super().dump((id, (self._unpickler,)))  # this adds it and its file to the memo
         self.fast = True  # the memo must not keep the data
         super().dump((io.BytesIO.__init__, (self._file, data)))
@@ -119,3 +135,33 @@ def _reduce_nan(value: float) -> tuple[object, ...]:
         if value is getattr(sys.modules.get(module), "nan", None):
             return eval, (_FIND_NAN, {"name": module, "finder": PathFinder, "sys": sys})
     return pickle.loads, (pickle.dumps(value),)
+
+
+def _reduce_set(value: set[Any] | frozenset[Any]) -> tuple[object, ...] | None:
+    """Reduce a set, or return None if its standard pickle keeps its order, or if its class decides that."""
+    kind: Any = type(value)
+    base: Any = set if issubclass(kind, set) else frozenset
+    if any(getattr(kind, name) is not getattr(base, name) for name in ("__iter__", "__reduce__", "__reduce_ex__")):
+        return None
+    members = tuple(list(value))  # noqa: C414 -- tuple() may collect garbage, and so switch threads, while it iterates
+    if all(one.__hash__ is object.__hash__ for one in set(map(type, members))):
+        return None  # the order depends on addresses, and so differs in each run too
+    if _have_same_order(set(members), members):
+        return None
+    if kind is set:
+        return create_set, (set, ()), members, None, None, fill_set
+    return create_set, (kind, members), value.__getstate__()
+
+
+def _find_insertion_order(literal: frozenset[object]) -> list[object] | None:
+    members = list(literal)
+    generator = random.Random(0)  # noqa: S311 -- each run must send the same pickle
+    for _ in range(_MAX_SHUFFLED_MEMBERS // (len(members) + 1)):
+        if _have_same_order(frozenset(members), literal):
+            return members
+        generator.shuffle(members)
+    return None
+
+
+def _have_same_order(first: Iterable[object], second: Iterable[object]) -> bool:
+    return all(map(operator.is_, first, second))

@@ -16,10 +16,10 @@ import operator
 import os
 import sys
 from collections.abc import Collection, Container, Iterable, Iterator
-from types import GetSetDescriptorType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
+from swarm.dropin.encoding.pickling import has_plain_namespace
 from swarm.dropin.pickles.class_setups import record_class
 from swarm.dropin.pickles.effects import list_functions
 from swarm.dropin.pickles.library_sites import Variable, is_library
@@ -130,17 +130,11 @@ def _record(module: str) -> None:
 
 
 def _record_attributes(variable: Variable, value: object) -> None:
-    if id(value) in _objects or issubclass(type(value), type) or not _has_plain_namespace(type(value)):
+    if id(value) in _objects or issubclass(type(value), type) or not has_plain_namespace(type(value)):
         return
     namespace = object.__getattribute__(value, "__dict__")
     scalars = {name: one for name, one in namespace.items() if name[0] != "_" and type(one) in SCALAR_TYPES}
     _objects[id(value)] = variable, namespace, scalars
-
-
-def _has_plain_namespace(kind: type) -> bool:
-    """Return whether reading an object's ``__dict__`` runs no code. That of a lazy proxy is a property."""
-    descriptors = (vars(base)["__dict__"] for base in kind.__mro__ if "__dict__" in vars(base))
-    return type(next(descriptors, None)) is GetSetDescriptorType
 
 
 def _list_changed_attributes(unused: Container[str]) -> Iterator[Variable]:

@@ -24,7 +24,6 @@ from swarm.dropin.encoding.definitions import is_named_type
 from swarm.dropin.encoding.pickling import (
     CLASS_IDS,
     MAIN,
-    Pickler,
     is_definition,
     is_filled_cache,
     is_harmless,
@@ -33,7 +32,7 @@ from swarm.dropin.encoding.pickling import (
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.class_setups import find_class_setup
-from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler
+from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler, StepPickler
 from swarm.dropin.pickles.own_modules import is_own, list_own_modules
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
@@ -99,9 +98,9 @@ class Snapshot:
         self._recursion_limit: Final = min(sys.getrecursionlimit(), 10**6)
         self._values: Final[dict[int, object]] = {}
         self._known: Final[dict[str, object]] = {}
-        self._pickler: Pickler | None = None
+        self._pickler: StepPickler | None = None
 
-    def create_pickler(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> Pickler:
+    def create_pickler(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> StepPickler:
         """Return a pickler for the values that the pool's processes start with."""
         if self.is_main_pickled:
             return LokyPickler(known, inspect)
@@ -170,13 +169,17 @@ class Snapshot:
 
     def dump(
         self, keys: list[Global], known: Collection[str], class_ids: Mapping[int, str], prefix: bytes, suffix: bytes
-    ) -> bytes:
-        """Return the steps that assign some globals, between others. One branch does this for all layers of a state."""
+    ) -> tuple[bytes, bool]:
+        """Return the steps that assign some globals, between others, and ``StepPickler.has_replacements``.
+
+        One branch does this for all layers of a state.
+        """
         _class_ids.update(class_ids)
         self._known.update((name, self.namespaces[MAIN].get(name)) for name in known)
-        sys.setrecursionlimit(2 * self._recursion_limit)  # the table of a set adds levels to the first, ordinary pickle
+        sys.setrecursionlimit(2 * self._recursion_limit)  # a replaced set adds levels to the first, ordinary pickle
         self._pickler = self._pickler or self.create_pickler(self._known, _adopt_id)
-        return self._pickler.dumps_all([(set_global, (*key, self.get_value(key))) for key in keys], prefix, suffix)
+        data = self._pickler.dumps_all([(set_global, (*key, self.get_value(key))) for key in keys], prefix, suffix)
+        return data, self._pickler.has_replacements
 
     def _read_harmless(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading | None:
         if is_harmless(self.get_value(key), self.list_known(key), check_portable):

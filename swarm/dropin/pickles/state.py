@@ -48,6 +48,7 @@ from swarm.dropin.guest import layers
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.class_setups import find_class_setup
 from swarm.dropin.pickles.digests import Describer, digest_inherited, digest_stable
+from swarm.dropin.pickles.inherited import StepPickler
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.references import Pickled
 from swarm.dropin.pickles.restrictions import check_portable
@@ -108,6 +109,7 @@ class State:
         words: Its words, in capitals, including those in strings.
         fingerprints: The digest of each value that they use, by its description.
         sharing: The objects that those values have in common.
+        has_replacements: See ``StepPickler``.
         generators: The globals among those that generate random numbers.
         values: The globals that have been found.
         changed: Those that a new fork would have with another value than the first ones, if the pool makes any.
@@ -138,6 +140,8 @@ class State:
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
+        self.sharing: Final = Sharing(self.snapshot)
+        self.has_replacements = False
         self.generators: Final[set[str]] = set()
         self.values: Final[dict[Global, object]] = {}
         self.changed: Final[list[Global]] = []
@@ -155,7 +159,6 @@ class State:
         self._namespaces: Final = self.snapshot.namespaces
         self._uses_keeper: Final = uses_keeper and self.snapshot.keeper is not None
         self._is_late: Final = is_late
-        self.sharing: Final = Sharing(self.snapshot, pickles_here=origin is not None and not self._uses_keeper)
         self._unforkable: Final[set[Global]] = set()
         #: The globals that have no digest or no pickle.
         self._failed: Final[set[Global]] = set()
@@ -190,7 +193,7 @@ class State:
         #: The names that those statements bind.
         self._defined: Final[set[str]] = set()
         self._script_pickler: Final = Pickler(self._unpicklable)
-        self._pickler: Pickler | None = None
+        self._pickler: StepPickler | None = None
 
     def pickle_part(
         self, value: object, earlier: Sequence[Pickled] = (), reduce_argument: Any = None, *, unshared: object = None
@@ -391,8 +394,7 @@ class State:
         gives_keys = self._origin is None or (self._is_checked and not self._is_late)
         if gives_keys:
             values = {INITIALIZER: self.snapshot.initializer, **self.values}
-            skipped = self._failed | self._unforkable
-            self.sharing.update({key: values[key] for key in values.keys() - skipped}, self._search_branch)
+            self.sharing.update({key: values[key] for key in values.keys() - self._failed}, self._search_branch)
         self._search_branch = None
 
     def _get_search_branch(self) -> Fork:
@@ -428,7 +430,8 @@ class State:
             self._sent.update((id(values[key]), key) for key in kept if type(values[key]) not in _CONSTANT_TYPES)
             suffix = self._pickle_apart([*(step for key, step in steps.items() if key not in kept), *options])
             request = (kept, list(self._unpicklable), list_class_ids(), prefix, suffix)
-            return cast(bytes, self._layer_branch.call(SENDING_LIMITS, Snapshot.dump, *request))
+            data, self.has_replacements = self._layer_branch.call(SENDING_LIMITS, Snapshot.dump, *request)
+            return cast(bytes, data)
         except ForkFailed:
             raise NeedsThisMachine(reasons.FAILED_PICKLING) from None
 
@@ -436,7 +439,9 @@ class State:
         if self._uses_keeper:
             return prefix + self._pickle_apart(steps)
         self._pickler = self._pickler or self.snapshot.create_pickler(self._unpicklable)
-        return self._pickler.dumps_all(steps, prefix)
+        data = self._pickler.dumps_all(steps, prefix)
+        self.has_replacements = self._pickler.has_replacements
+        return data
 
     def _pickle_apart(self, steps: Sequence[_Step]) -> bytes:
         """Pickle steps without the memo of the layers, which a branch has. They refer to its globals by name."""

@@ -5,12 +5,14 @@ import dataclasses
 import math
 import pickle
 import random
-import sys
 
 import numpy as np
 import pytest
 from pygments import token
 
+from swarm.content.serialization.codec import Codec, Encoding
+from swarm.dropin.encoding.results import pack_result, unpack_result
+from swarm.dropin.guest.layers import LayerReader, set_global
 from swarm.dropin.pickles.inherited import InheritedPickler
 
 
@@ -38,9 +40,18 @@ class Labelled(set):
 
 
 def copy(value):
-    data = InheritedPickler({}).dumps((len, value))
-    assert b"swarm.dropin.pickles" not in data  # workers of earlier releases could not load that
-    return pickle.loads(data)[1]  # noqa: S301
+    pickler = InheritedPickler({})
+    data = pickler.dumps((set_global, (__name__, "loaded", value)))
+    if not pickler.has_replacements:  # workers of earlier releases get it too
+        assert b"swarm.dropin.pickles" not in data
+        assert b"ordered_sets" not in data
+        pickle.loads(data)  # noqa: S301
+    LayerReader(0).load_layer(data)
+    return globals().pop("loaded")
+
+
+def describe(value):
+    return type(value).__name__, isinstance(value, set), repr(value), list(value)
 
 
 @pytest.mark.parametrize("convert", [int, float, str, lambda number: (-number,)], ids=["int", "float", "str", "tuple"])
@@ -55,7 +66,8 @@ def test_sets_keep_their_order_whatever_their_history(convert):
         sets += [set(items), frozenset(items), frozenset(set(items)), thinned, thinned | set(items[::3])]
         sets += [Tags(items), FrozenTags(items)]
     for old, new in zip(sets, copy(sets), strict=True):
-        assert (type(new), list(new), list(new - {0})) == (type(old), list(old), list(old - {0}))
+        assert describe(new) == describe(old)
+        assert isinstance(new, type(old))
         assert all(member in new for member in old)
         assert hash(frozenset(new)) == hash(frozenset(old))
 
@@ -70,39 +82,57 @@ def test_subclasses_keep_their_attributes_and_their_own_reductions():
     sets = [Tags([7, 15]), FrozenTags([7, 15]), Labelled("", [7, 15])]
     for one in sets:
         one.label = "odd"
-    assert [(type(one), one, one.label) for one in copy(sets)] == [(type(one), {7, 15}, "odd") for one in sets]
+    new = copy(sets)
+    assert [(repr(one), one.label) for one in new[:2]] == [(repr(one), "odd") for one in sets[:2]]
+    assert (type(new[2]), new[2], new[2].label) == (Labelled, {7, 15}, "odd")
+    new[0].add("NEW")
+    assert list(new[0]) == [*sets[0], "new"]
 
 
 @pytest.mark.parametrize("kind", [set, Tags])
-def test_pop_continues_after_the_last_popped_member(kind):
+def test_removing_members_keeps_the_order_of_the_others(kind):
     for count in range(2, 40):
-        old = kind(range(count))
-        old.update([old.pop()])
+        old = kind(range(7, 8 * count, 8))
         new = copy(old)
-        assert [new.pop() for _ in range(count)] == [old.pop() for _ in range(count)]
+        for one in (old, new):
+            one.remove(15)
+        assert list(new) == list(old)
+        assert [new.pop() for _ in range(count - 1)] == [old.pop() for _ in range(count - 1)]
+        assert describe(new) == describe(old)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("before", "after"), [(20, 200), (200, 2)])
-def test_a_set_may_be_resized_wherever_another_thread_could_run(before, after):
-    def resize(_frame, _event, _argument):
-        nonlocal remaining
-        remaining -= 1
-        if remaining == 0:
-            members.clear()
-            members.update(range(after))
+def test_a_set_must_not_change_during_a_loop():
+    new = copy({7, 15} | set([23, 31]))  # noqa: C405 -- the compiler would reorder a literal
+    with pytest.raises(RuntimeError, match="changed size during iteration"):
+        list(map(new.remove, new))
 
-    for moment in range(1, 300):
-        members = set(range(1000))
-        for number in range(before, 1000):
-            members.remove(number)
-        remaining = moment
-        sys.setprofile(resize)
-        try:
-            new = copy(members)
-        finally:
-            sys.setprofile(None)
-        assert new in (set(range(before)), set(range(after)))
+
+def test_the_literals_in_a_function_keep_their_order_without_a_replacement():
+    generator = random.Random(1)
+    for count in range(3, 15):
+        members = ", ".join(repr(generator.choice([int, str])(generator.randrange(200))) for _ in range(count))
+        function = eval(f"lambda: (list({{{members}}}), [one for one in {{{members}}}])", {})  # noqa: S307
+        pickler = InheritedPickler({})
+        data = pickler.dumps((set_global, ("", "", function)))
+        assert not pickler.has_replacements
+        assert pickle.loads(data)[1][2]() == function()  # noqa: S301
+
+
+@pytest.mark.parametrize("may_pickle", [False, True])
+@pytest.mark.parametrize("kind", [set, frozenset, Tags, FrozenTags])
+def test_a_result_has_plain_sets(kind, may_pickle):
+    new = copy(kind([7, 15]))
+    assert list(new) == [15, 7]
+    node = Node()
+    node.others = copy(kind([7, 15, node]))
+    for value in (new, [new, new, node]):
+        packed = pack_result(value, [__name__], may_pickle=may_pickle, dumps=pickle.dumps)
+        packed = Codec().decode_result(Codec().encode_result(packed, Encoding.JSON_IF_POSSIBLE).data)
+        result = unpack_result(packed, [__name__], may_pickle=may_pickle, loads=pickle.loads)
+        found = result if value is new else result[0]
+        assert (type(found), found) == (kind, {7, 15})
+    assert result[0] is result[1]
+    assert type(result[2].others) is kind
 
 
 @pytest.mark.parametrize("kind", [set, frozenset, Tags, FrozenTags])

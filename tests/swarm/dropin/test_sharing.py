@@ -23,7 +23,7 @@ class Cached(Box):
 def digest(source):
     namespace = {"__name__": "__main__"}
     exec(PRELUDE + source, namespace)  # noqa: S102
-    sharing = Sharing(Snapshot(is_main_pickled=False), pickles_here=False)
+    sharing = Sharing(Snapshot(is_main_pickled=False))
     sharing.update({Global("__main__", name): namespace[name] for name in "AB"}, None)
     assert not hasattr(namespace["B"], "is_pickled")
     return sharing.digest
@@ -66,10 +66,9 @@ def test_the_rest_of_the_program_makes_no_difference(statement):
     assert digest(source) == digest(source + statement)
 
 
-@pytest.mark.slow
-def test_what_a_class_omits_from_its_pickles_makes_no_difference():
-    source = "B = []; A = Cached([B]); A.cache = "
-    assert digest(source + "None") == digest(source + "[[], B]")
+def test_other_loggers_make_no_difference():
+    source = "import logging; A = [logging.getLogger(), [[[[[[]]]]]]]; B = A[1][0][0][0][0][0]\n"
+    assert digest(source) == digest(source + "logging.getLogger(__name__ + '.sharing')") != b""
 
 
 def test_a_view_of_an_array_differs_from_a_copy():
