@@ -10,12 +10,13 @@ import atexit
 import collections
 import contextlib
 import functools
-import importlib
 import itertools
 import operator
 import os
 import sys
-from collections.abc import Collection, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
+from importlib.machinery import ModuleSpec
+from types import ModuleType
 from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
@@ -41,23 +42,28 @@ _bindings: Final[dict[str, dict[str, Any]]] = collections.defaultdict(dict)
 _containers: Final[dict[int, tuple[Variable, Any, Any]]] = {}
 #: The same for the attributes of libraries' own objects, such as ``reprlib.aRepr``. The copy has only the scalars.
 _objects: Final[dict[int, tuple[Variable, dict[str, Any], dict[str, Any]]]] = {}
-#: The modules that the unfinished import of a package may still change.
+#: The modules that are being imported, each with the submodules that it may still change.
 _pending: Final[dict[str, list[str]]] = {}
 
 
+class _Finder:
+    """An import hook that lets the later ones find a module, and wraps the ``exec_module`` method of its loader."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
+        if name.startswith("swarm."):
+            return None
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            if not hasattr(finder, "find_spec"):  # Python 3.11 also accepts an older protocol
+                return None
+            if (spec := finder.find_spec(name, path, target)) is not None:
+                _watch_loader(spec.loader)
+                return spec
+        return None
+
+
 def watch_imports() -> None:
-    """Record the variables of the loaded modules, and those of later ones when their import ends.
-
-    A loader would add a frame to tracebacks, and shift the ``stacklevel`` of warnings. The import's lock does neither.
-    """
-    manager = importlib._bootstrap._ModuleLockManager  # type: ignore[attr-defined]
-    release = manager.__exit__
-
-    def finish_import(self: Any, *args: object) -> None:
-        release(self, *args)
-        _note_import(self._name)
-
-    manager.__exit__ = finish_import
+    """Record the variables of the loaded modules, and those of later ones when their import ends."""
+    sys.meta_path.insert(0, _Finder())
     atexit.register(_containers.clear)  # its copy of sys.modules would delay the finalisers of the script's globals
     atexit.register(_objects.clear)
     for module in list(sys.modules):
@@ -100,18 +106,34 @@ def read_module(module: str) -> bytes:
     return os.fsencode(read_source(file)) if file.endswith(".py") else b""
 
 
+def _watch_loader(loader: Any) -> None:
+    """Wrap a loader once, unless it is one of the classes that load built-in and frozen modules."""
+    with contextlib.suppress(AttributeError):  # a namespace package has no loader
+        if not isinstance(loader, type) and getattr(loader.exec_module, "func", None) is not _run_module:
+            loader.exec_module = functools.partial(_run_module, loader.exec_module)
+
+
+def _run_module(run: Callable[[ModuleType], None], module: ModuleType) -> None:
+    name = getattr(getattr(module, "__spec__", None), "name", "")
+    _pending.setdefault(name, [])
+    try:
+        run(module)
+    except BaseException as exc:
+        exc.__traceback__ = exc.__traceback__ and exc.__traceback__.tb_next  # hide this frame
+        raise
+    finally:
+        _note_import(name)
+
+
 def _note_import(module: str) -> None:
-    if module.startswith(("swarm.", "__")):
-        return
     finished = [module, *_pending.pop(module, ())]
     with contextlib.suppress(Exception):  # no import must fail because of this
-        while module:
-            if getattr(get_namespace(module).get("__spec__"), "_initializing", False):
-                _pending.setdefault(module, []).extend(finished)
+        while module := module.rpartition(".")[0]:
+            if module in _pending:
+                _pending[module] += finished
                 return
-            module = module.rpartition(".")[0]
         for name in finished:
-            if name not in _bindings and not is_own(name):
+            if name not in _bindings and not name.startswith(("swarm.", "__")) and not is_own(name):
                 _record(name)
 
 
