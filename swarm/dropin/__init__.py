@@ -22,6 +22,7 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``files``: the snapshot, and the application of changes. ``swarm.functions.view`` is the worker's side.
 - ``forks``: the processes that pickle the program's objects for our own purposes.
 - ``loading``: the import of the slow modules while the program runs.
+- ``private_interfaces``: the list of the private names of Python and of libraries that we use.
 
 ``swarm python`` loads this package into a program's own environment, so all but its broker may need only the packages
 that ``swarm.dropin.launcher.runtime`` lists.

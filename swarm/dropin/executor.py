@@ -19,6 +19,7 @@ from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.guest.own import Chunk
 from swarm.dropin.options import parse_options
+from swarm.dropin.placement import needs_standard_pool
 from swarm.pool.processes import Processes
 
 __all__: list[str] = []
@@ -69,6 +70,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
             max_calls_per_child=max_tasks_per_child,
         )
         size: int = vars(self)["_max_workers"]
+        self._options: Final = options
         self._open_core: Final = functools.partial(Core, processes, parse_options(**options), size, is_awaited=True)
         self._core_lock: Final = threading.Lock()
         self._core: Core | None = None
@@ -135,7 +137,7 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
         if is_child() or self._shutdown_thread or process._global_shutdown:
             return None
         with self._core_lock:
-            if self._core is None:
+            if self._core is None and not needs_standard_pool(self._options):
                 self._core = self._open_core()
                 del self._processes, self._broken
             return self._core

@@ -28,7 +28,7 @@ from swarm.dropin.loading import Reference
 from swarm.dropin.names import name_function
 from swarm.dropin.options import Options, parse_options
 from swarm.dropin.pickles.reducers import REPEATERS
-from swarm.dropin.placement import Placement, choose_placement
+from swarm.dropin.placement import Placement, choose_placement, needs_standard_pool
 from swarm.dropin.preparing import MAX_HELD_BYTES
 from swarm.errors import TaskError
 from swarm.model import Reason
@@ -59,6 +59,14 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
 
     #: It is None if the processes are loky's. A fork of a process that has used OpenMP can hang.
     _context: Any = None
+
+    def __new__(cls, **options: Any) -> Any:
+        """Create joblib's own backend if a library needs that."""
+        arguments = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
+        options.pop("maxtasksperchild", None)
+        if not is_child() and needs_standard_pool(options):
+            return LokyBackend(**arguments)
+        return object.__new__(cls)
 
     def __init__(self, **options: Any) -> None:
         self._arguments: Final = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
@@ -250,7 +258,9 @@ class ForkingBackend(SwarmBackend):
 
     def __new__(cls, **options: Any) -> Any:
         """Create joblib's own backend, unless calls may be sent or reused."""
-        return MultiprocessingBackend(**options) if is_child() or _runs_alone(parse_options()) else object.__new__(cls)
+        if is_child() or needs_standard_pool({}) or _runs_alone(parse_options()):
+            return MultiprocessingBackend(**options)
+        return object.__new__(cls)
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)

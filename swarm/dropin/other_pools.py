@@ -26,7 +26,7 @@ from swarm.dropin.guest.layers import is_child
 from swarm.dropin.loading import Reference
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import parse_options
-from swarm.dropin.placement import LAUNCH, Placement, choose_placement
+from swarm.dropin.placement import LAUNCH, Placement, choose_placement, needs_standard_pool
 from swarm.dropin.process_pool import Pool
 from swarm.dropin.reasons import Obstacle
 from swarm.pool.processes import Processes
@@ -52,7 +52,7 @@ def replace_multiprocess(module: Any) -> None:
         _pickler = module.get_context().reducer.ForkingPickler
 
     def create(kind: type, *args: Any, **kwargs: Any) -> object:
-        if is_child() or issubclass(kind, module.ThreadPool):
+        if is_child() or issubclass(kind, module.ThreadPool) or needs_standard_pool({}):
             return object.__new__(kind)
         context = kwargs.get("context") or (*args[4:], None)[0] or module.get_context()
         obstacle = _describe_subclass(kind, [standard]) or _find_dill_obstacle(context)
@@ -85,7 +85,7 @@ def replace_loky(module: ModuleType) -> None:
         methods["__init__"](self, *args, **kwargs)
         if is_child() or type(self).__module__ == "joblib.executor":  # see SwarmBackend
             return
-        if _may_move("An executor of loky", _find_loky_obstacle(self, module)):
+        if not needs_standard_pool({}) and _may_move("An executor of loky", _find_loky_obstacle(self, module)):
             vars(self)[_CALLS] = _LokyCalls(self, functools.partial(create_plain, self._timeout, self._env))
 
     def create_plain(timeout_s: float | None, variables: dict[str, str] | None, size: int) -> Any:

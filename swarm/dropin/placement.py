@@ -6,22 +6,25 @@ import enum
 import os
 import sys
 import threading
+from collections.abc import Mapping
 from types import SimpleNamespace
-from typing import Final
+from typing import Any, Final
 
 from swarm.api.login import has_login
 from swarm.dropin.hosts.client import HUBS, Hub, get_own_installation
 from swarm.dropin.hosts.places import add_srun_defaults
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.options import Options
+from swarm.dropin.options import Options, parse_options
+from swarm.dropin.private_interfaces import find_missing_in_libraries
+from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.privacy.variables import list_changed
 
 __all__: list[str] = []
 
 #: What ``swarm python`` has decided. ``variables`` let a new interpreter of the local swarm find this package,
-#: and a hub gets ``installation``.
-LAUNCH: Final = SimpleNamespace(is_local=False, variables={}, installation=None)
+#: and a hub gets ``installation``. ``is_plain`` says that the program has fallen back to the standard pools.
+LAUNCH: Final = SimpleNamespace(is_local=False, is_plain=False, variables={}, installation=None)
 _STARTING: Final = threading.Lock()
 
 
@@ -55,6 +58,27 @@ def choose_placement(options: Options) -> Placement:
     if job.needs_workers or options.with_local is False:
         return Placement.WORKERS_ONLY
     return Placement.BOTH if options.with_local else Placement.WORKERS
+
+
+def needs_standard_pool(arguments: Mapping[str, Any]) -> bool:
+    """Return whether an imported library lacks one of the private interfaces, and if so, say so once.
+
+    Args:
+        arguments: The options that the program has passed to the drop-in.
+
+    Raises:
+        ConfigurationError: An interface is missing, and calls may not run on this machine.
+    """
+    if (missing := find_missing_in_libraries()) is None:
+        return False
+    reason = f"this version of {missing.partition('.')[0]} lacks {missing}"
+    options = parse_options(**arguments)
+    if options.job.needs_workers or options.with_local is False:
+        hint = "install an earlier version of that library, or upgrade task-swarm"
+        raise ConfigurationError(f"the program cannot use workers, because {reason}", hint=hint)
+    NOTICES.add(f"The program runs as under python, because {reason}.", key="missing interface")
+    LAUNCH.is_plain = True
+    return True
 
 
 def open_hub(options: Options) -> Hub:

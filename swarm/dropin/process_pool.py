@@ -28,6 +28,7 @@ from swarm.dropin.counts import MapCount
 from swarm.dropin.guest.layers import is_child
 from swarm.dropin.guest.own import FROM_VALUES, Chunk
 from swarm.dropin.options import parse_options
+from swarm.dropin.placement import needs_standard_pool
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
 
@@ -74,11 +75,12 @@ class Pool(multiprocessing.pool.Pool):
     _pickler: Any = None
 
     def __new__(cls, *args: Any, **kwargs: Any) -> Any:
-        """Create a standard pool in a process that runs calls, so that it stays on that machine."""
-        if not is_child():
+        """Create a standard pool if a library needs one, or in a process that runs calls."""
+        options = {name: value for name, value in kwargs.items() if name not in _STANDARD_ARGUMENTS}
+        if not (is_child() or needs_standard_pool(options)):
             return object.__new__(cls)
         pool = object.__new__(cls._module.Pool)
-        pool.__init__(*args, **{name: value for name, value in kwargs.items() if name in _STANDARD_ARGUMENTS})
+        pool.__init__(*args, **{name: value for name, value in kwargs.items() if name not in options})
         return pool
 
     def __init__(

@@ -30,7 +30,7 @@ from swarm.dropin.launcher.unreached import STARTS, watch_kernels, watch_process
 from swarm.dropin.loading import Reference, load
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.options import DEFAULTS
-from swarm.dropin.placement import LAUNCH
+from swarm.dropin.placement import LAUNCH, needs_standard_pool
 from swarm.dropin.process_pool import Pool
 from swarm.dropin.verdict import Verdict
 from swarm.errors import ConfigurationError
@@ -79,7 +79,7 @@ def replace_pools(launch: Mapping[str, Any], variables: Mapping[str, str]) -> No
         "multiprocess.pool": Reference("swarm.dropin.other_pools", "replace_multiprocess"),
         "multiprocess.process": watch_processes,
     }
-    sys.meta_path.insert(0, _LibraryFinder(adapters))
+    sys.meta_path.insert(sys.meta_path.index(PathFinder), _LibraryFinder(adapters))  # it must follow our import watcher
     watch_starts()
     _follow_restarts(launch, variables)
     _detach_logger(POOL_LOG)
@@ -112,7 +112,7 @@ def _finish(launch: Mapping[str, Any], *, has_file: bool) -> None:
     totals = _brokers[0].finish() if has_broker else JobTotals()
     # The main module gets its own loader once Python has found the script or the module.
     is_missing = has_file and getattr(sys.modules.get("__main__"), "__loader__", None) is BuiltinImporter
-    if is_missing or hasattr(sys, "last_value"):
+    if is_missing or LAUNCH.is_plain or hasattr(sys, "last_value"):
         return
     summary = None
     if not (POOLS.count or has_broker):
@@ -152,6 +152,8 @@ def _replace_class(standard: Any, replacement: type) -> None:
         if is_child() or issubclass(kind, replacement | multiprocessing.pool.ThreadPool):
             return object.__new__(kind)
         STARTS.is_decided = True
+        if needs_standard_pool({}):
+            return object.__new__(kind)
         if kind.__module__ == "joblib.pool":  # see ForkingBackend
             POOLS.count += 1
         elif kind is not standard:
@@ -211,8 +213,12 @@ def _detach_logger(logger: logging.Logger) -> None:
 
 
 def _replace_joblib(joblib: ModuleType) -> None:
-    from swarm.dropin.joblib_backend import ForkingBackend, SwarmBackend  # it needs the program's joblib
-
+    try:
+        from swarm.dropin.joblib_backend import ForkingBackend, SwarmBackend  # it needs the program's joblib
+    except ImportError:
+        if needs_standard_pool({}):
+            return
+        raise
     for replaced in ("loky", "swarm"):
         joblib.register_parallel_backend(replaced, SwarmBackend)
     joblib.register_parallel_backend("multiprocessing", ForkingBackend)

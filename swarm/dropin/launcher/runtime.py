@@ -15,6 +15,7 @@ import uv
 
 from swarm.code.indexes import Indexes, get_cache_file
 from swarm.content.environment import PYTHONS
+from swarm.dropin import private_interfaces
 from swarm.errors import ConfigurationError
 from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_compiled_requirements, locate_module
 
@@ -42,6 +43,7 @@ def prepare_runtime(python: str) -> Path:
             else f"{python} does not start: {done.stderr.strip()}",
             hint=f"activate an environment with Python {supported}",
         )
+    _check_interfaces(python)
     is_own_version = abi == sysconfig.get_config_var("SOABI")
     sources = [
         locate_module(name) for name in (*PURE_MODULES, *_POOL_MODULES, *(_COMPILED_MODULES if is_own_version else ()))
@@ -64,6 +66,17 @@ def prepare_runtime(python: str) -> Path:
         with contextlib.suppress(OSError):  # another command has been faster
             new.rename(directory)
     return directory
+
+
+def _check_interfaces(python: str) -> None:
+    command = [python, "-I", "-S", private_interfaces.__file__]
+    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    if done.returncode:
+        raise ConfigurationError(f"{python} cannot be checked:\n{done.stderr.strip()}")
+    if done.stdout:
+        raise ConfigurationError(f"{python} lacks {done.stdout}", hint="use another build of Python")
+    if missing := private_interfaces.find_missing(private_interfaces.DEPENDENCIES):
+        raise ConfigurationError(f"a package of task-swarm lacks {missing}", hint="upgrade task-swarm")
 
 
 def _install(requirements: list[str], python: str, abi: str, target: Path) -> None:
