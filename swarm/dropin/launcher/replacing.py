@@ -112,7 +112,7 @@ def _finish(launch: Mapping[str, Any], *, has_file: bool) -> None:
     totals = _brokers[0].finish() if has_broker else JobTotals()
     # The main module gets its own loader once Python has found the script or the module.
     is_missing = has_file and getattr(sys.modules.get("__main__"), "__loader__", None) is BuiltinImporter
-    if is_missing or LAUNCH.is_plain or hasattr(sys, "last_value"):
+    if any((is_missing, LAUNCH.is_plain, hasattr(sys, "last_value"))):
         return
     summary = None
     if not (POOLS.count or has_broker):

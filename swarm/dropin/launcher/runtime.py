@@ -43,7 +43,7 @@ def prepare_runtime(python: str) -> Path:
             else f"{python} does not start: {done.stderr.strip()}",
             hint=f"activate an environment with Python {supported}",
         )
-    _check_interfaces(python)
+    _check_build(python, abi)
     is_own_version = abi == sysconfig.get_config_var("SOABI")
     sources = [
         locate_module(name) for name in (*PURE_MODULES, *_POOL_MODULES, *(_COMPILED_MODULES if is_own_version else ()))
@@ -57,7 +57,9 @@ def prepare_runtime(python: str) -> Path:
         new = Path(temporary, "runtime")
         new.mkdir()
         if requirements:
-            _install(requirements, python, abi, new)
+            options = ["--no-deps", "--no-build", f"--python={python}", f"--target={new}"]
+            purpose = f"install the packages that swarm python needs for {python}"
+            Indexes(Path.cwd()).run(["pip", "install", *requirements, *options], purpose=purpose)
         for source in sources:
             (new / source.name).symlink_to(source)
         # The real module would look for the program in the other environment.
@@ -68,27 +70,15 @@ def prepare_runtime(python: str) -> Path:
     return directory
 
 
-def _check_interfaces(python: str) -> None:
+def _check_build(python: str, abi: str) -> None:
+    hint = "activate an environment with the default build of CPython"
+    if not re.match(r"cpython-\d+\b", abi):  # a letter marks a free-threaded or a debug build
+        raise ConfigurationError(f"{python} is an untested build of Python ({abi})", hint=hint)
     command = [python, "-I", "-S", private_interfaces.__file__]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
         raise ConfigurationError(f"{python} cannot be checked:\n{done.stderr.strip()}")
     if done.stdout:
-        raise ConfigurationError(f"{python} lacks {done.stdout}", hint="use another build of Python")
+        raise ConfigurationError(f"{python} lacks {done.stdout}", hint=hint)
     if missing := private_interfaces.find_missing(private_interfaces.DEPENDENCIES):
         raise ConfigurationError(f"a package of task-swarm lacks {missing}", hint="upgrade task-swarm")
-
-
-def _install(requirements: list[str], python: str, abi: str, target: Path) -> None:
-    try:
-        Indexes(Path.cwd()).run(
-            ["pip", "install", *requirements, "--no-deps", "--no-build", f"--python={python}", f"--target={target}"],
-            purpose=f"install the packages that swarm python needs for {python}",
-        )
-    except ConfigurationError as exc:
-        if not re.match(r"cpython-\d+t", abi):
-            raise
-        raise ConfigurationError(
-            f"{python} is a free-threaded Python, for which swarm python cannot install its compiled packages",
-            hint="activate an environment with the default build of Python",
-        ) from exc

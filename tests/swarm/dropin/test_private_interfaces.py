@@ -12,7 +12,9 @@ import pytest
 from harness.caller import Caller
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.dropin import private_interfaces
-from swarm.dropin.private_interfaces import DEPENDENCIES, LIBRARIES, OPTIONAL, PYTHON, find_missing
+from swarm.dropin.launcher.runtime import prepare_runtime
+from swarm.dropin.private_interfaces import DEPENDENCIES, LIBRARIES, OPTIONAL, find_missing
+from swarm.errors import ConfigurationError
 
 PROJECT = Path(__file__).parents[3]
 LIST = Path(private_interfaces.__file__)
@@ -120,10 +122,21 @@ def test_a_python_without_an_interface_runs_the_program_plainly(caller, tmp_path
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("abi", ["cpython-314t-x86_64-linux-gnu", "cpython-313d-darwin", "pypy311-pp73"])
+def test_an_untested_build_is_refused(tmp_path, abi):
+    python = tmp_path / "python"
+    python.write_text(f"#!/bin/sh\necho {OWN_PYTHON} {abi}")
+    python.chmod(0o755)
+    with pytest.raises(ConfigurationError, match=f"untested build of Python .{abi}"):
+        prepare_runtime(str(python))
+
+
+@pytest.mark.slow
 def test_the_check_imports_no_library(caller):
+    modules = sorted({owner.partition(":")[0] for owner in LIBRARIES})
     source = f"""
         import multiprocessing, sys
         with multiprocessing.Pool(1) as pool:
-            print(type(pool).__module__, sys.modules.keys() & {sorted({owner.partition(":")[0] for owner in LIBRARIES})})
+            print(type(pool).__module__, sys.modules.keys() & {modules})
     """
     assert caller.run_source(source).stdout == "swarm.dropin.process_pool set()\n"
