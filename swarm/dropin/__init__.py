@@ -11,6 +11,7 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 - ``sending``: the code, globals and files that workers get.
 - ``lanes`` and ``job``: this machine's processes, and the workers and tasks of a job.
 - ``receiving``: the results, files and output of workers.
+- ``imitation``: the guesses about the state that calls inherit, which are frozen.
 - ``keys`` and ``recorder``: the calls in the journal.
 - ``routing``, ``placement`` and ``reasons``: the decision where a call may run, and every reason to keep it here.
 - ``hosts``: ``--on``, which starts workers through ``ssh`` or a scheduler.

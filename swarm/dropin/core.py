@@ -20,6 +20,7 @@ from swarm.dropin.demand import DEMAND
 from swarm.dropin.files.kept import remove_expired
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.guest.own import Chunk
+from swarm.dropin.imitation.library_watch import watch_imports
 from swarm.dropin.lanes.base import Lane
 from swarm.dropin.lanes.helpers import HelperLane
 from swarm.dropin.lanes.own import OwnLane
@@ -27,7 +28,6 @@ from swarm.dropin.loading import load
 from swarm.dropin.names import name_function
 from swarm.dropin.options import Options
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_watch import watch_imports
 from swarm.dropin.placement import LAUNCH, Placement, choose_placement, follow_earlier_run, open_hub, warn_of_login_node
 from swarm.dropin.planning import Planner
 from swarm.dropin.pool import PoolSettings

@@ -16,8 +16,8 @@ from swarm.dropin.calls import Call, Context, Receiver, Series, SharedChunk, add
 from swarm.dropin.files.arguments import count_paths
 from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.guest.own import Chunk, Invocation
+from swarm.dropin.imitation.inheritance import Inheritance
 from swarm.dropin.keys.fingerprints import list_dependencies
-from swarm.dropin.keys.inheritance import Inheritance
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.names import name_function
 from swarm.dropin.pickles.globals import Globals

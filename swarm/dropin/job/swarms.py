@@ -33,11 +33,11 @@ from swarm.dropin.files.installed import send_installed
 from swarm.dropin.files.listing import is_shared
 from swarm.dropin.files.rules import adapt_to_workers, add_empty_directories
 from swarm.dropin.guest.witness import run_witnessed
+from swarm.dropin.imitation.sources import restore_imported
 from swarm.dropin.job.reuse import Succession, hold_succession
 from swarm.dropin.job.stragglers import Stragglers
 from swarm.dropin.notices import LOCAL_HINT, NOTICES, VARIABLE_HINT, WAIT_HINT
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.sources import restore_imported
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.placement import LAUNCH, Placement
 from swarm.dropin.pool import PoolSettings

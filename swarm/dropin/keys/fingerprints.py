@@ -25,7 +25,7 @@ __all__: list[str] = []
 
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
-#: The keys of 0.4.0 have these. ``swarm.dropin.keys.settings`` compares the others.
+#: The keys of 0.4.0 have these. ``swarm.dropin.imitation.settings`` compares the others.
 _SETTINGS: Final = {
     "zone": "the time zone",
     "decimal": "the context of decimal",

@@ -21,13 +21,13 @@ from swarm.dropin.counts import OWN_WORK
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.hooks import search_libraries
 from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, SharedCalls, Task, pickle_as_standard
+from swarm.dropin.imitation.script import read_script
 from swarm.dropin.lanes.base import Finish, Group, Outcome
 from swarm.dropin.lanes.processes import Done, ProcessLane
 from swarm.dropin.names import unwrap_partial
 from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.reducers import Reductions, repeat_in_loky
-from swarm.dropin.pickles.script import read_script
 from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.recorder import Recorder

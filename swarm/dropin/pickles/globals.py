@@ -14,7 +14,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from swarm.dropin import reasons
 from swarm.dropin.encoding.library_options import read_functions
@@ -24,9 +24,6 @@ from swarm.dropin.encoding.settings import read_settings
 from swarm.dropin.forks import DIGEST_LIMITS
 from swarm.dropin.guest.layers import add_global
 from swarm.dropin.loading import load
-from swarm.dropin.pickles.library_sites import Variable
-from swarm.dropin.pickles.library_watch import list_changed
-from swarm.dropin.pickles.script import Script
 from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
@@ -35,6 +32,26 @@ from swarm.errors import ConfigurationError
 __all__: list[str] = []
 
 _numbers: Final = itertools.count(1)
+
+
+class Script(NamedTuple):
+    """The main module's source.
+
+    Attributes:
+        guards: The lines of the guarded blocks.
+        names: The globals that are bound outside of those.
+        changes: The names that each function or class may change, and under "", those that the guarded blocks may.
+            An attribute counts by itself too, because it may belong to another module.
+    """
+
+    source: bytes = b""
+    guards: Sequence[range] = ()
+    names: frozenset[str] = frozenset()
+    changes: Mapping[str, frozenset[str]] = {}
+
+    def is_guarded(self, line: int) -> bool:
+        """Return whether an import skips a line. That is 0 once the main module has ended."""
+        return any(line in guard or not line for guard in self.guards)
 
 
 class Globals:
@@ -110,18 +127,16 @@ class Globals:
                 self.state.digest_globals()
         return reasons.CHANGED_GLOBAL.about(self.state.changed[0]) if self.state.changed else None
 
-    def list_changed_variables(self, unused: frozenset[str] = frozenset()) -> list[Variable]:
-        """Return the libraries' variables that had changed for the keeper, or without one, that have changed by now."""
-        with self.lock:
-            if self._snapshot.keeper is None or self.is_released:
-                return list_changed(unused=unused)
-            return list(self._snapshot.keeper.call(None, list_changed, unused))
+    def run_as_inherited(self, function: Callable[[], Any], *, is_harmless: bool = False) -> Any:
+        """Call a function in a branch of the keeper, or without one, in this process. It may raise ``ForkFailed``.
 
-    def run_as_inherited(self, function: Callable[[], Any]) -> Any:
-        """Call a function in a branch of the keeper, or without one, in this process. It may raise ``ForkFailed``."""
+        A harmless function runs no code of the program or of a library, and so needs no branch.
+        """
         with self.lock:
             if self._snapshot.keeper is None or self.is_released:
                 return function()
+            if is_harmless:
+                return self._snapshot.keeper.call(None, _call, function)
             return self._snapshot.keeper.branch().call(DIGEST_LIMITS, _call, function)
 
     def list_missing(self, inherited: frozenset[str]) -> Sequence[bytes]:

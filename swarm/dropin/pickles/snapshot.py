@@ -31,7 +31,7 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import Fork, ForkFailed, Keeper, Limits, call_in_fork
 from swarm.dropin.guest.layers import set_global
-from swarm.dropin.pickles.class_setups import find_class_setup
+from swarm.dropin.imitation.class_setups import find_class_setup
 from swarm.dropin.pickles.inherited import InheritedPickler, LokyPickler, StepPickler
 from swarm.dropin.pickles.own_modules import is_own, list_own_modules
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file

@@ -45,8 +45,8 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.forks import DIGEST_LIMITS, SENDING_LIMITS, Fork, ForkFailed, Limits
 from swarm.dropin.guest import layers
+from swarm.dropin.imitation.class_setups import find_class_setup
 from swarm.dropin.pickles.bulk import BulkPickler
-from swarm.dropin.pickles.class_setups import find_class_setup
 from swarm.dropin.pickles.digests import Describer, digest_inherited, digest_stable
 from swarm.dropin.pickles.inherited import StepPickler
 from swarm.dropin.pickles.own_modules import is_own

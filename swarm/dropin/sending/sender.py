@@ -19,6 +19,7 @@ from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.dropin.guest import runner
 from swarm.dropin.guest.own import Invocation
+from swarm.dropin.imitation.workers import Imitation
 from swarm.dropin.job.own_hosts import OwnHosts
 from swarm.dropin.job.shipment import Shipment
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine, UnsuitableWorkers
@@ -34,7 +35,6 @@ from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.sending import shared_files
 from swarm.dropin.sending.earlier import EarlierResults
-from swarm.dropin.sending.imitation import Imitation
 from swarm.errors import ConfigurationError
 from swarm.functions.definitions import define_plain
 from swarm.functions.source import ARGUMENT_READERS

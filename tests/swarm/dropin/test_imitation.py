@@ -82,8 +82,8 @@ import csv, json, sys, threading
 sys.path.append(sys.path[0] + "/site-packages")
 import lib
 from lib import PATHS
-from swarm.dropin.pickles.library_changes import find_changes
-from swarm.dropin.pickles.library_sites import list_sites
+from swarm.dropin.imitation.library_changes import find_changes
+from swarm.dropin.imitation.library_sites import list_sites
 
 def get_ipython():
     pass
@@ -129,8 +129,8 @@ print(json.dumps(found))
 VALUES = """
 import json, mimetypes, sys
 from unittest import mock
-from swarm.dropin.pickles import library_watch
-from swarm.dropin.pickles.library_changes import find_changes
+from swarm.dropin.imitation import library_watch
+from swarm.dropin.imitation.library_changes import find_changes
 library_watch.watch_imports()
 sys.path.append(sys.path[0] + "/site-packages")
 import lib, reprlib
@@ -178,7 +178,7 @@ CLASSES = """
 import abc, dataclasses, enum, json, sys, typing
 import pydantic, typing_extensions
 from swarm.dropin.pickles.state import State
-from swarm.dropin.sending.definitions import Definitions
+from swarm.dropin.imitation.definitions import Definitions
 sys.path.append(sys.path[0] + "/site-packages")
 import lib
 
@@ -203,7 +203,7 @@ print(json.dumps([one.remedy for one in obstacles]))
 """
 EFFECTS = """
 import itertools, json, random
-from swarm.dropin.pickles.effects import Effects
+from swarm.dropin.imitation.effects import Effects
 
 TABLE, SEEN, NUMBERS = {}, [], itertools.count()
 class Lazy:
@@ -308,7 +308,7 @@ import json, swarm.dropin.core
 from http import HTTPStatus
 from pygments.lexers import JsonLexer, PythonLexer
 from swarm.dropin.pickles.state import State
-from swarm.dropin.sending.definitions import Definitions
+from swarm.dropin.imitation.definitions import Definitions
 
 LEXERS = [PythonLexer()]
 own = State()
@@ -337,7 +337,7 @@ def test_an_object_stays_here_if_creating_it_has_completed_its_class(tmp_path, c
 CONTEXT = """
 import json, sys
 sys.path.append(sys.path[0] + "/site-packages")
-from swarm.dropin.pickles.library_sites import list_sites
+from swarm.dropin.imitation.library_sites import list_sites
 from mpmath import *
 mp.dps = 30
 mp.trap_complex = True

@@ -15,7 +15,7 @@ from harness.scene import command
 from harness.tied import tied
 from swarm.code.packing import collect_project
 from swarm.content.locations import Location
-from swarm.dropin.pickles.sources import find_edited, restore_imported
+from swarm.dropin.imitation.sources import find_edited, restore_imported
 
 
 def run(*words, **variables):

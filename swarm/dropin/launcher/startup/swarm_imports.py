@@ -21,7 +21,7 @@ LATE_MODULES = (
     "swarm.dropin.files.offer",
     "swarm.dropin.guest.runner",
     "swarm.dropin.hosts.trust",
-    "swarm.dropin.sending.libraries",
+    "swarm.dropin.imitation.libraries",
     "swarm.dropin.sending.sampler",
     "swarm.dropin.sending.samples",
     "swarm.dropin.sending.sender",

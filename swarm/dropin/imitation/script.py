@@ -6,38 +6,18 @@ import ast
 import functools
 import re
 import sys
-from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.imitation.uses import list_changed_names
+from swarm.dropin.pickles.globals import Script
 from swarm.dropin.pickles.state import list_bound
-from swarm.dropin.pickles.uses import list_changed_names
 
 __all__: list[str] = []
 
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")
-
-
-class Script(NamedTuple):
-    """The main module's source.
-
-    Attributes:
-        guards: The lines of the guarded blocks.
-        names: The globals that are bound outside of those.
-        changes: The names that each function or class may change, and under "", those that the guarded blocks may.
-            An attribute counts by itself too, because it may belong to another module.
-    """
-
-    source: bytes = b""
-    guards: Sequence[range] = ()
-    names: frozenset[str] = frozenset()
-    changes: Mapping[str, frozenset[str]] = {}
-
-    def is_guarded(self, line: int) -> bool:
-        """Return whether an import skips a line. That is 0 once the main module has ended."""
-        return any(line in guard or not line for guard in self.guards)
 
 
 @functools.cache

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping
 from types import FunctionType, MethodType
 from typing import Any, Final, NamedTuple
 
+from swarm.dropin.imitation.uses import LITERAL, Action, Use, get_namespace, list_all_uses
 from swarm.dropin.pickles.own_modules import is_own
-from swarm.dropin.pickles.uses import LITERAL, Action, Use, get_namespace, list_all_uses
 
 __all__: list[str] = []
 

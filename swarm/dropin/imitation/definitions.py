@@ -12,10 +12,10 @@ from typing import Any, Final
 from swarm.dropin import reasons
 from swarm.dropin.encoding.definitions import build_registration, has_exact_copy, is_dispatcher
 from swarm.dropin.encoding.pickling import MAIN
+from swarm.dropin.imitation.uses import Action, list_all_uses
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.reducers import list_own_reducers
 from swarm.dropin.pickles.state import State
-from swarm.dropin.pickles.uses import Action, list_all_uses
 from swarm.dropin.reasons import Obstacle
 
 __all__: list[str] = []

@@ -5,23 +5,25 @@ from __future__ import annotations
 import functools
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from swarm.code.usage import find_distribution, list_referenced, list_required
 from swarm.dropin import reasons
 from swarm.dropin.encoding.pickling import MAIN, pickle_alone
 from swarm.dropin.forks import ForkFailed
-from swarm.dropin.job.swarms import OtherMachines
+from swarm.dropin.imitation.library_changes import Change, ComparisonFailed, find_changes, list_changes
+from swarm.dropin.imitation.library_sites import Site, Variable, list_sites
+from swarm.dropin.imitation.library_values import Address, Description, describe_variables, is_opaque
+from swarm.dropin.imitation.library_watch import list_changed, select_settings
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_changes import Change, ComparisonFailed, find_changes, list_changes
-from swarm.dropin.pickles.library_sites import Site, Variable, list_sites
-from swarm.dropin.pickles.library_values import Address, Description, describe_variables, is_opaque
-from swarm.dropin.pickles.library_watch import select_settings
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.state import Layer, State
 from swarm.dropin.reasons import Obstacle
 from swarm.dropin.routing import Router
 from swarm.functions.distributions import Distribution
+
+if TYPE_CHECKING:
+    from swarm.dropin.job.swarms import OtherMachines
 
 __all__: list[str] = []
 
@@ -51,7 +53,8 @@ class Libraries:
         sites = [site for site in all_sites if self._is_inherited(site)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project.imported)
         named = [one for site in sites for one in site.variables if one.module in used]
-        unnamed = select_settings(one for one in self._program.list_changed_variables() if is_reached(one.module))
+        changed = self._program.run_as_inherited(list_changed, is_harmless=True)
+        unnamed = select_settings(one for one in changed if is_reached(one.module))
         changes = list(self._find_changes([*named, *unnamed]))
         for site in sites:
             if site.target.module in used:

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.definitions import Reduced
-from swarm.dropin.pickles import library_values
-from swarm.dropin.pickles.library_sites import Site, Variable
-from swarm.dropin.pickles.library_values import Address, Description
-from swarm.dropin.pickles.library_watch import list_modules, read_module
+from swarm.dropin.imitation import library_values
+from swarm.dropin.imitation.library_sites import Site, Variable
+from swarm.dropin.imitation.library_values import Address, Description
+from swarm.dropin.imitation.library_watch import list_modules, read_module
 from swarm.formatting.secrets import is_sensitive_name
 from swarm.privacy.known import MIN_SECRET_CHARS
 from swarm.privacy.values import has_suspect_name, is_plain, is_random

@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, is_definition
-from swarm.dropin.pickles.effects import list_functions
-from swarm.dropin.pickles.library_values import Address
+from swarm.dropin.imitation.effects import list_functions
+from swarm.dropin.imitation.library_values import Address
+from swarm.dropin.imitation.stores import list_stores, resolve
+from swarm.dropin.imitation.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 from swarm.dropin.pickles.own_modules import is_own
-from swarm.dropin.pickles.stores import list_stores, resolve
-from swarm.dropin.pickles.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 
 __all__: list[str] = []
 

@@ -9,11 +9,11 @@ from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN, is_definition
+from swarm.dropin.imitation.stores import list_stores
+from swarm.dropin.imitation.uses import Action, Use, get_namespace, list_function_uses
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import GENERATOR_TYPES
-from swarm.dropin.pickles.stores import list_stores
-from swarm.dropin.pickles.uses import Action, Use, get_namespace, list_function_uses
 
 __all__: list[str] = []
 

@@ -19,13 +19,14 @@ from typing import Any, Final
 
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.forks import ForkFailed
+from swarm.dropin.imitation.library_sites import Site, Variable, list_sites, list_source_files
+from swarm.dropin.imitation.library_values import Address, Description, describe_variables, is_opaque
+from swarm.dropin.imitation.library_watch import list_changed
+from swarm.dropin.imitation.uses import read_source
 from swarm.dropin.keys.fingerprints import list_imported
 from swarm.dropin.loading import load
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_sites import Site, Variable, list_sites, list_source_files
-from swarm.dropin.pickles.library_values import Address, Description, describe_variables, is_opaque
 from swarm.dropin.pickles.state import State
-from swarm.dropin.pickles.uses import read_source
 from swarm.dropin.recorder import digest_value
 from swarm.dropin.resuming.records import Settings
 from swarm.dropin.resuming.runs import STARTED_NS, Runs
@@ -33,7 +34,7 @@ from swarm.dropin.resuming.runs import STARTED_NS, Runs
 __all__: list[str] = []
 
 DIGEST_BYTES: Final = 8
-LIBRARIES: Final = "swarm.dropin.sending.libraries"
+LIBRARIES: Final = "swarm.dropin.imitation.libraries"
 #: Searching this much source takes about 20 ms.
 _SMALL_PROJECT_BYTES: Final = 40_000
 #: More source is searched once the program has run about ten times as long as that takes.
@@ -102,7 +103,8 @@ def _describe_libraries(
     try:
         sites = _list_sites(frozenset(sources.items()), packages, len(sys.modules))
         named = list(dict.fromkeys(variable for site in sites for variable in site.variables))
-        variables = named + program.list_changed_variables(sys.stdlib_module_names - packages)
+        list_unnamed = functools.partial(list_changed, sys.stdlib_module_names - packages)
+        variables = named + program.run_as_inherited(list_unnamed, is_harmless=True)
         found = _describe(program, variables, sources)
         replaced = [one for site in sites for one in site.list_replaced(state.names) if one.address in found]
         opaque = [one for one in replaced if is_opaque(found[one.address]) and _select_used({one.module}, state)]

@@ -15,10 +15,10 @@ import attrs
 
 from swarm.dropin.calls import Call
 from swarm.dropin.guest.own import Invocation
-from swarm.dropin.keys.settings import DIGEST_BYTES, find_difference, record_settings
+from swarm.dropin.imitation.effects import Effects
+from swarm.dropin.imitation.settings import DIGEST_BYTES, find_difference, record_settings
 from swarm.dropin.names import unwrap_partial
 from swarm.dropin.notices import NOTICES
-from swarm.dropin.pickles.effects import Effects
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pool import PoolSettings

@@ -15,8 +15,8 @@ import attrs
 
 from swarm.code.packing import Project
 from swarm.dropin.encoding.pickling import is_definition
-from swarm.dropin.pickles.effects import list_functions
-from swarm.dropin.pickles.uses import get_namespace
+from swarm.dropin.imitation.effects import list_functions
+from swarm.dropin.imitation.uses import get_namespace
 from swarm.dropin.resuming.runs import STARTED_NS
 from swarm.functions.source import walk_code
 

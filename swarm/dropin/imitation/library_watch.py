@@ -21,11 +21,11 @@ from typing import Any, Final
 
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import has_plain_namespace
-from swarm.dropin.pickles.class_setups import record_class
-from swarm.dropin.pickles.effects import list_functions
-from swarm.dropin.pickles.library_sites import Variable, is_library
+from swarm.dropin.imitation.class_setups import record_class
+from swarm.dropin.imitation.effects import list_functions
+from swarm.dropin.imitation.library_sites import Variable, is_library
+from swarm.dropin.imitation.uses import Action, get_namespace, list_function_uses, read_source
 from swarm.dropin.pickles.own_modules import is_own
-from swarm.dropin.pickles.uses import Action, get_namespace, list_function_uses, read_source
 
 __all__: list[str] = []
 
@@ -70,7 +70,7 @@ def watch_imports() -> None:
         _note_import(module)
 
 
-def list_changed(_snapshot: object = None, unused: Container[str] = ()) -> list[Variable]:
+def list_changed(unused: Container[str] = ()) -> list[Variable]:
     """Return the variables that have changed since their import, apart from those of some packages."""
     changed = []
     bindings = {name: one for name, one in _bindings.copy().items() if name.partition(".")[0] not in unused}

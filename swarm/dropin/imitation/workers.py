@@ -9,7 +9,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from swarm.content.dropin_format import RUNNER
 from swarm.dropin import reasons
@@ -18,25 +18,27 @@ from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN, is_definition, pickle_alone
 from swarm.dropin.guest.batches import CHANGED_GLOBALS
 from swarm.dropin.guest.layers import import_submodule, set_global
-from swarm.dropin.job.swarms import OtherMachines
+from swarm.dropin.imitation.definitions import Definitions, Step
+from swarm.dropin.imitation.effects import Effects, list_passed_changes
+from swarm.dropin.imitation.libraries import Libraries
+from swarm.dropin.imitation.library_sites import OPTIONS, Variable, list_module_uses
+from swarm.dropin.imitation.sources import find_edited
+from swarm.dropin.imitation.uses import Action, get_namespace
 from swarm.dropin.keys.fingerprints import read_seeded_state
 from swarm.dropin.names import name_function, unwrap_partial
-from swarm.dropin.pickles.effects import Effects, list_passed_changes
 from swarm.dropin.pickles.globals import Globals
-from swarm.dropin.pickles.library_sites import OPTIONS, Variable, list_module_uses
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global
-from swarm.dropin.pickles.sources import find_edited
 from swarm.dropin.pickles.state import Layer, State
-from swarm.dropin.pickles.uses import Action, get_namespace
 from swarm.dropin.placement import Placement
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
-from swarm.dropin.sending.definitions import Definitions, Step
-from swarm.dropin.sending.libraries import Libraries
 from swarm.errors import SwarmError
 from swarm.formatting.paths import show_path
 from swarm.privacy.source import describe_function
+
+if TYPE_CHECKING:
+    from swarm.dropin.job.swarms import OtherMachines
 
 __all__: list[str] = []
 
