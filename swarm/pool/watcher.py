@@ -42,6 +42,8 @@ MAX_DELIVERY_CHECKS: Final = 30
 MAX_WAITING_CHECKS: Final = 10
 #: The number of checks without a new result, after which a pool says what its workers are preparing.
 MAX_PREPARING_CHECKS: Final = 3
+#: The same while nothing has been downloaded. The line is printed only once, and should have a size if possible.
+MAX_CHECKS_BEFORE_DOWNLOAD: Final = 10
 #: The number of checks in a row that are skipped while results arrive, if the pool does not report waits.
 MAX_SKIPPED_CHECKS: Final = 4
 #: Leaves room for a prefix on a terminal of 80 columns.
@@ -150,7 +152,9 @@ class Watcher:
                 POOL_LOG.warning("%s\n%s", _format_notice(f"{one.describe()}."), _INDEX_HINT)
         is_waiting = preparations and _count_finished(counts) == self._finished
         self._preparing_checks = self._preparing_checks + 1 if is_waiting else 0
-        if self._preparing_checks == MAX_PREPARING_CHECKS and not self._has_named_preparations:
+        is_downloading = any(one.received_bytes for one in preparations)
+        limit = MAX_PREPARING_CHECKS if is_downloading else MAX_CHECKS_BEFORE_DOWNLOAD
+        if self._preparing_checks >= limit and not self._has_named_preparations:
             self._has_named_preparations = True
             if self._reports_waits and not self._shows_progress():
                 POOL_LOG.warning("Waiting for workers: %s.", summarize_preparations(preparations))
