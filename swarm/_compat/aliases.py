@@ -785,6 +785,7 @@ RENAMED: Final = {
     "swarm.worker.outbox.block_sender:growing_waits": "swarm.worker.outbox.block_sender:retry_delays",
     "swarm.worker.outbox.ipfs_address:door_multiaddr": "swarm.worker.outbox.ipfs_address:url_to_multiaddr",
     "swarm.worker.outbox.ipfs_address:ipfs_address(door_url)": "root_url",
+    "swarm.worker.outbox.ipfs_address:send_blocks": "swarm._compat.legacy:send_blocks",
     "swarm.worker.outbox.journal:Journal.forget": "delete",
     "swarm.worker.outbox.journal:Journal.keep_for": "bind_to_swarm",
     "swarm.worker.outbox.journal:Journal.take": "mark_accepted",

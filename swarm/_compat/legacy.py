@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from swarm.cli.options.sources import InputOptions, open_urls
@@ -10,6 +10,8 @@ from swarm.cli.options.sources import InputOptions, open_urls
 if TYPE_CHECKING:
     import trio
 
+    from swarm.api.client import ApiClient
+    from swarm.model import Cid
     from swarm.peer.addresses import Multiaddr
     from swarm.worker.outbox.upload import Uploads
     from swarm.worker.results import Result
@@ -28,6 +30,14 @@ async def upload(results: trio.MemoryReceiveChannel[Result], uploads: Uploads) -
     async with results:
         async for result in results:
             await uploads.take(result)
+
+
+async def send_blocks(api: ApiClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
+    """Send uncompressed blocks over the session, unless results go to a separate IPFS API."""
+    from swarm.worker.outbox.ipfs_address import ipfs_address
+
+    _, is_root = ipfs_address(api.settings, api.url)
+    return is_root and await api.send_blocks(read, size_bytes=size_bytes)
 
 
 def is_behind_nat(listen: Iterable[Multiaddr], roots: Iterable[str]) -> bool:

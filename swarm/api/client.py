@@ -123,8 +123,6 @@ class ApiClient(ApiMember):
         self._opened = trio.Event()
         self._polls_over_http = False
         self._http_poll_failed = False
-        #: The value of ``sessions`` when the root turned out to be too old for bundles.
-        self._bundles_rejected_in: int | None = None
         self._splitter = BodySplitter()
         self._uploading_bytes = 0
         self._spare_bytes = 0
@@ -207,14 +205,12 @@ class ApiClient(ApiMember):
         """Upload compressed blocks, over the session if that is requested and possible, or else over HTTP.
 
         Returns:
-            False if the root does not accept bundles.
+            True, because every root that admits this worker accepts bundles.
 
         Raises:
             IpfsUnreachable: The upload failed.
         """
         session = self._session
-        if self._bundles_rejected_in == self.sessions or (session is not None and not session.accepts_bundles):
-            return False
         if session is not None and via_session and self._fits_session(len(bundle)) and await session.upload(bundle):
             return True
         self._uploading_bytes += len(bundle)
@@ -223,10 +219,7 @@ class ApiClient(ApiMember):
         except ApiUnreachable as exc:
             raise IpfsUnreachable(self.url, exc.reason, hint=exc.hint) from exc
         except ApiError as exc:
-            if exc.code != RefusalCode.NOT_FOUND:
-                raise IpfsUnreachable(self.url, str(exc), hint=exc.hint or _UPLOAD_HINTS.get(exc.code)) from exc
-            self._bundles_rejected_in = self.sessions
-            return False
+            raise IpfsUnreachable(self.url, str(exc), hint=exc.hint or _UPLOAD_HINTS.get(exc.code)) from exc
         finally:
             self._uploading_bytes -= len(bundle)
         return True

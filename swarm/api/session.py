@@ -18,7 +18,6 @@ from swarm._compat.stored_text import read_revocation_reason
 from swarm.api.http import parse_error_response
 from swarm.api.parts import transfer_time_s
 from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
-from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_TYPE
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import Cid, RefusalCode
@@ -80,8 +79,6 @@ class Session:
         self._push = push
         #: True if the root accepts blocks over this session.
         self.accepts_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
-        #: True if the root accepts compressed bundles, both over this session and over HTTP.
-        self.accepts_bundles = (BUNDLE_HEADER.lower().encode(), BUNDLE_TYPE.encode()) in socket.handshake_headers
         self._uploading_bytes = uploading_bytes
         #: The size of the blocks sent since the last poll response.
         self._unconfirmed_bytes = 0

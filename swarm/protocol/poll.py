@@ -82,7 +82,7 @@ class Failed(Request, frozen=True):
     retryable: bool | None = None
     retry_after_s: Seconds | None = None
     ran_s: Seconds = 0.0
-    #: Opaque text for the task's owner. Sent only after a response with ``accepts_failure_reports``.
+    #: Opaque text for the task's owner.
     report: ReportText = ""
 
 
@@ -171,9 +171,9 @@ class ClaimLimits(Request, frozen=True):
     #: The task kinds that share ``plugin_slots``.
     plugin_kinds: Annotated[tuple[KindText, ...], Meta(max_length=64)] = ()
     plugin_slots: _TaskLimit = MAX_SLOTS
-    #: The limit for tasks that may need the browser. Sent only after a response with ``accepts_rendering``.
+    #: The limit for tasks that may need the browser.
     render_slots: _TaskLimit = MAX_SLOTS
-    #: The limit for function calls. Sent only after a response with ``accepts_optional_urls``.
+    #: The limit for function calls.
     call_slots: _TaskLimit | None = None
     #: By job, the held calls that no longer need a core. It counts only those whose grants had ``job_cores``.
     finished_calls: Annotated[dict[_JobText, _TaskLimit], Meta(max_length=2 * MAX_SLOTS)] = field(default_factory=dict)
@@ -201,16 +201,14 @@ class PollRequest(Request, frozen=True):
     vouchers_seen: Annotated[dict[AddressText, WeiText], Meta(max_length=64)] = field(default_factory=dict)
     #: The latest voucher, sent with ``hello`` so that a root restored from a backup learns that it signed it.
     voucher: SignedVoucher | None = None
-    #: Sent only after a response with ``accepts_limits``, because older roots reject the field.
     limits: ClaimLimits | None = None
-    #: Sent only after a response with ``accepts_rendering``.
     charges: Annotated[tuple[Charge, ...], Meta(max_length=2 * MAX_SLOTS)] = ()
-    #: This and ``arrivals`` are sent when they have changed, and only after a response with ``accepts_network``.
+    #: This and ``arrivals`` are sent when they have changed.
     peers: Peers | None = None
     arrivals: Arrivals | None = None
     #: The latest mark from a response. If the ledger lacks that commit, the root starts a recovery.
     mark: _MarkText | None = None
-    #: Sent when it has changed, and only after a response with ``accepts_transports``.
+    #: Sent when it has changed.
     transports: Transports | None = None
     #: The jobs that have only idle processes on the worker.
     idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
@@ -283,7 +281,7 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     vouchers: tuple[SignedVoucher, ...] = ()
     #: A newer boot of this worker now receives the grants. The worker must start a new boot to continue.
     outdated: bool = False
-    #: True if polls may include ``limits``.
+    #: True if polls may include ``limits``. Released workers wait for this flag and the similar ones below.
     accepts_limits: bool = False
     #: True if a hello may include ``name``, ``filter`` and ``stall``.
     accepts_status: bool = False

@@ -114,14 +114,12 @@ class Hello(Request, frozen=True):
     region: NameText | None = None
     peer_id: PeerIdText | None = None
     addrs: Annotated[tuple[MultiaddrText, ...], Meta(max_length=16)] = ()
-    #: This and the following fields are sent only after a response with ``accepts_status``, because older roots reject
-    #: them.
     name: WorkerName | None = None
     filter: TaskFilter | None = None
     stall: Stall | None = None
-    #: True if it can run tasks without URLs. Sent only after a response with ``accepts_optional_urls``.
+    #: True if it can run tasks without URLs.
     has_optional_urls: bool = False
-    #: What it offers to function calls. Sent only after a response with ``accepts_resources``.
+    #: What it offers to function calls.
     resources: Resources | None = None
 
     @property

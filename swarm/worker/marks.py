@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from swarm.protocol.identity import write_private
 from swarm.protocol.poll import MAX_MARK_CHARS, PollRejected, PollRequest, PollResponse
 from swarm.worker.leasing.poll import PollClient
-from swarm.worker.leasing.reports import MALFORMED
 from swarm.worker.wake import Wake
 
 __all__: list[str] = []
@@ -44,7 +43,6 @@ class MarkKeeper:
         self._api: Final = api
         self._path: Final = path
         self._mark = self._saved = _read_mark(path)
-        self._root_accepts = True
         self._changed: Final = Wake()
 
     @property
@@ -52,19 +50,12 @@ class MarkKeeper:
         return self._api.sessions
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
-        """Send a poll with the mark. If it is rejected as malformed, as by an older root, send it again without."""
-        presented = self._mark if self._root_accepts else None
-        response = await self._api.poll(replace(request, mark=presented))
+        response = await self._api.poll(replace(request, mark=self._mark))
         if isinstance(response, PollRejected):
-            if presented is None or response.error.code not in MALFORMED:
-                return response
-            self._root_accepts = False
-            return await self.poll(request)
+            return response
         if response.mark is not None:
-            self._root_accepts = True
-            if presented == self._mark:  # evidence must not be replaced before the root has seen it
-                self._mark = response.mark
-                self._changed.notify()
+            self._mark = response.mark
+            self._changed.notify()
         if response.era != self.era:
             self.era = response.era
             self.on_new_era()

@@ -66,7 +66,7 @@ class Resources:
         learn: caches the robots.txt rules included in a grant.
         parser: runs selectors on pages.
         open_uploader: creates an uploader for the IPFS API.
-        send_blocks: sends small results over the root's session.
+        send_blocks: sends small results uncompressed, if there is no ``send_bundle``.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         on_announcement: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.

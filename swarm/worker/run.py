@@ -62,7 +62,7 @@ from swarm.worker.marks import MARK_FILE, MarkKeeper
 from swarm.worker.metrics import serve_metrics
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
-from swarm.worker.outbox.ipfs_address import open_uploader, send_blocks, send_bundle
+from swarm.worker.outbox.ipfs_address import open_uploader, send_bundle
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.outbox.upload import Uploads, referenced_cids
@@ -181,7 +181,6 @@ async def run(
             sitemaps=fetcher.sitemaps,
             parser=parser,
             open_uploader=partial(open_uploader, api),
-            send_blocks=partial(send_blocks, api),
             send_bundle=partial(send_bundle, api),
             rng=rng,
             on_announcement=api.on_announcement,
@@ -493,8 +492,7 @@ class _Pipeline:
         )
         self._nursery.start_soon(duty.run)
         if min_wage_wei and self._children is not None:
-            stall = self.dispatch.stall
-            self._nursery.start_soon(leave_underpaid_jobs, min_wage_wei, self._children, self._machine, stall)
+            self._nursery.start_soon(leave_underpaid_jobs, min_wage_wei, self._children, self._machine)
         return duty, traffic
 
     def publish_status(self, reporter: StatusReporter | None, root_peer: RootPeerWatch, duty: Duty) -> None:

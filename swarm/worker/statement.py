@@ -13,7 +13,6 @@ import structlog
 import trio
 
 from swarm.errors import ApiError, ApiUnreachable
-from swarm.model import RefusalCode
 from swarm.net.backoff import backoff
 from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement, StatementRequest
 from swarm.wire import Settings
@@ -77,10 +76,9 @@ class Statements:
                     if self._send is not None:
                         await self._send_pages(self._send)
                 except (ApiError, ApiUnreachable) as exc:
-                    if not isinstance(exc, ApiError) or exc.code != RefusalCode.NOT_FOUND:  # from an older root
-                        log.warning("statement_waits", reason=str(exc))
-                        await trio.sleep(next(delays))
-                        continue
+                    log.warning("statement_waits", reason=str(exc))
+                    await trio.sleep(next(delays))
+                    continue
                 self._reported = current
             await self._dispatch.resubmitted.wait()
             self._dispatch.resume(_HOLD)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Final
 
 import structlog
@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from swarm.eth.amounts import compute_wage, show_wei
 from swarm.functions.children import Children
 from swarm.functions.presence import Presence
-from swarm.wire.workers import MAX_LEFT_JOBS, Stall, TaskFilter
+from swarm.wire.workers import MAX_LEFT_JOBS, TaskFilter
 from swarm.worker.leasing.state_machine import StateMachine
 
 __all__: list[str] = []
@@ -23,11 +23,6 @@ log = structlog.get_logger()
 CHECK_INTERVAL_S: Final = 1.0
 #: The time on each of its cores before a paid job is judged, because its first calls may load a model.
 TRIAL_S: Final = 60.0
-_OLD_ROOT: Final = Stall(
-    code="wage_unknown",
-    message="the root is too old for --min-wage",
-    hint="upgrade the root or omit that option, and restart the worker",
-)
 
 
 class RequesterTotals:
@@ -67,9 +62,7 @@ def _log_departure(presence: Presence, minimum_wei: int) -> None:
     log.warning("job_left", job=presence.job, wage_wei=str(wage_wei), min_wage_wei=str(minimum_wei), reason=reason)
 
 
-async def leave_underpaid_jobs(
-    minimum_wei: int, children: Children, machine: StateMachine, stall: Callable[[str, Stall], None]
-) -> None:
+async def leave_underpaid_jobs(minimum_wei: int, children: Children, machine: StateMachine) -> None:
     """End the jobs that pay too little, and ask the root for no more of their calls. Runs until cancelled."""
     totals = RequesterTotals()
     while True:
@@ -77,9 +70,7 @@ async def leave_underpaid_jobs(
         totals.update(children.jobs.values())
         for job, presence in list(children.jobs.items()):
             rules = machine.hello.filter or TaskFilter()
-            if presence.is_paid is None:
-                stall(_OLD_ROOT.message, _OLD_ROOT)
-            elif job not in rules.left_jobs:
+            if job not in rules.left_jobs:
                 if not is_underpaid(presence, minimum_wei, totals.measure_trial(presence.requester, minimum_wei)):
                     continue
                 _log_departure(presence, minimum_wei)

@@ -53,12 +53,10 @@ class ClaimPlanner:
         self._concurrency: Final = concurrency
         self._demand: Final = demand
 
-    def max_working(self, slots: int, now: float, *, root_accepts_limits: bool) -> int:
+    def max_working(self, slots: int, now: float) -> int:
         """Return the number of unfinished tasks that the worker may hold."""
         if self._concurrency.slots:
             return min(slots + self.prefetch, MAX_SLOTS)
-        if not root_accepts_limits:
-            return min(slots, SAFE_SLOTS)
         limit = slots + self._concurrency.processes + self._demand.count_recent(now)
         return min(limit, self._concurrency.paid_slots) if self.has_paid_tasks else limit
 
@@ -100,7 +98,7 @@ class ClaimPlanner:
             self.batch_until, self.low_water = -math.inf, 0
             return False
         wait_s = min(MAX_BATCH_WAIT_S, BATCH_WAIT_PER_TASK_S * self._demand.count_recent(now))
-        wants_more = 0 < request.want <= granted and (request.want < request.free or request.limits is None)
+        wants_more = 0 < request.want <= granted and request.want < request.free
         if wants_more and live_workers > 1:
             wait_s = max(wait_s, RAMP_WAIT_S)
         self.batch_until, self.low_water = now + wait_s, (working + finished) // 2

@@ -25,8 +25,7 @@ class NetworkReport:
     peers: Peers | None = None
     transports: Transports | None = None
     arrivals: Arrivals = attrs.field(factory=Arrivals)
-    root_accepts: bool = False
-    _root_accepts_transports: bool = attrs.field(default=False, init=False)
+    #: A root of 0.6.0 admits this worker, but rejects a poll with a round trip.
     _root_accepts_round_trip: bool = attrs.field(default=False, init=False)
     _round_trip_s: float | None = attrs.field(default=None, init=False)
     _sent_transports: Transports | None = attrs.field(default=None, init=False)
@@ -49,17 +48,15 @@ class NetworkReport:
         return not request.round_trip_s and (self.get_round_trip_s() or 0.0) >= NOTABLE_ROUND_TRIP_S
 
     def get_new_peers(self) -> Peers | None:
-        return self.peers if self.root_accepts and self.peers != self._sent_peers else None
+        return self.peers if self.peers != self._sent_peers else None
 
     def get_new_transports(self) -> Transports | None:
-        return self.transports if self._root_accepts_transports and self.transports != self._sent_transports else None
+        return self.transports if self.transports != self._sent_transports else None
 
     def get_new_arrivals(self) -> Arrivals | None:
-        return self.arrivals if self.root_accepts and self.arrivals != self._sent_arrivals else None
+        return self.arrivals if self.arrivals != self._sent_arrivals else None
 
     def record_root_features(self, response: PollResponse) -> None:
-        self.root_accepts = response.accepts_network
-        self._root_accepts_transports = response.accepts_transports
         self._root_accepts_round_trip = response.accepts_round_trip
 
     def record_delivery(self, request: PollRequest) -> None:
@@ -71,8 +68,7 @@ class NetworkReport:
             self._sent_arrivals = request.arrivals
 
     def forget_root(self) -> None:
-        """Assume that the root knows nothing and is an older release, until it responds."""
-        self.root_accepts, self._sent_peers, self._sent_arrivals = False, None, Arrivals()
-        self._root_accepts_transports = False
+        """Assume that the root knows nothing and is of the previous release, until it responds."""
+        self._sent_peers, self._sent_arrivals = None, Arrivals()
         self._root_accepts_round_trip = False
         self._sent_transports = None

@@ -27,7 +27,7 @@ from swarm.protocol.poll import (
 from swarm.wire import ErrorBody
 from swarm.wire.workers import DUPLICATE_IDENTITY, Stall
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.state_machine import HOLD_FILTER, StateMachine
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -95,8 +95,6 @@ async def poll_loop(
             _report_rejection(machine, request, error)
             apply(machine.handle_rejection(error, clock()))
         else:
-            if request.hello is not None and machine.hello.filter is not None and not response.accepts_status:
-                log.warning("worker_stalled", reason=HOLD_FILTER)
             machine.resume(DUPLICATE_IDENTITY.code)
             faults = _report_faults(faults, response)
             on_response(response)

@@ -8,7 +8,7 @@ This module decides when to poll, and applies the responses. It builds on:
 - ``offers``: announced tasks;
 - ``claims`` and ``demand``: how many tasks to request, in total and per host;
 - ``throttle``: reasons to request nothing;
-- ``handshake``: the hello, and what the root understands;
+- ``handshake``: the hello and the boot ID;
 - ``sequence``: poll numbers and the poll in flight.
 """
 
@@ -61,9 +61,8 @@ GOSSIP_TIMEOUT_S: Final = 30.0
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
 
 HOLD_VOUCHERS: Final = "the root granted a task that is paid with a voucher, which this worker declines"
-#: An older root keeps granting such tasks, so the worker pauses this long after each.
+#: The root may grant such tasks until it has the stall, so the worker pauses this long after each.
 VOUCHERS_HOLD_S: Final = 10.0
-HOLD_FILTER: Final = "the root must be upgraded to support --allow-host, --deny-host and --min-reward"
 
 
 class StateMachine(LeaseTable):
@@ -112,7 +111,7 @@ class StateMachine(LeaseTable):
         self._voucher: SignedVoucher | None = None
         self._instance: Final = instance
         self._claims: Final = ClaimPlanner(self.concurrency, self.demand)
-        self._handshake: Final = Handshake(first_boot=boot, has_browser=bool(self.concurrency.tabs))
+        self._handshake: Final = Handshake(first_boot=boot)
         self._polls: Final = PollSequence(sent_at=now - HEARTBEAT_S)
         self._throttle = Throttle()
         #: The requests to charge to the sites' rate limits with the next poll, by fence.
@@ -124,7 +123,6 @@ class StateMachine(LeaseTable):
         self._announced_at = -math.inf
         self._stats_at = -math.inf
         self._voucher_stall: Stall | None = None
-        self._set_accepts_status(False)
 
     @property
     def settled(self) -> bool:
@@ -165,8 +163,7 @@ class StateMachine(LeaseTable):
 
     def charge(self, fence: int) -> None:
         """Count a task's further request against its site's rate limit. It is reported at once, for other workers."""
-        if self._handshake.root_accepts_rendering:
-            self._charges[fence] += 1
+        self._charges[fence] += 1
 
     def announced(self, announcement: Announcement, now: float) -> None:
         """Process an announcement, and schedule a poll after a sequence gap or a new epoch.
@@ -262,7 +259,7 @@ class StateMachine(LeaseTable):
         self._throttle.stalls[reason] = (stall, since, until)
         is_new = stall != previous or (until < math.inf and stall != (self._handshake.sent_hello or self.hello).stall)
         if is_new:
-            self._handshake.record_stall_change()
+            self._handshake.is_due = True
         return is_new
 
     def decline_vouchers(self, stall: Stall | None) -> None:
@@ -270,7 +267,7 @@ class StateMachine(LeaseTable):
         if stall == self._voucher_stall:
             return
         self._voucher_stall = stall
-        self._handshake.record_stall_change()
+        self._handshake.is_due = True
         self._poll_soon = True
         self.resume(HOLD_VOUCHERS)
 
@@ -283,7 +280,7 @@ class StateMachine(LeaseTable):
         if self._throttle.holds.pop(reason, None) is None:
             return False
         if self._throttle.stalls.pop(reason, None) is not None:
-            self._handshake.record_stall_change()
+            self._handshake.is_due = True
         self._poll_soon = True
         return True
 
@@ -306,11 +303,8 @@ class StateMachine(LeaseTable):
         """
         if self._throttle.local_reason(now) is not None:
             return 0
-        accepts_limits = self._handshake.root_accepts_limits
-        limit = self._claims.max_working(self.slots, min(now, requested_at), root_accepts_limits=accepts_limits)
+        limit = self._claims.max_working(self.slots, min(now, requested_at))
         limit = limit if self.task_limit is None else min(limit, self.task_limit)
-        if self.concurrency.processes and self.answered_at is None:  # the first poll cannot limit calls separately
-            limit = min(limit, self.concurrency.processes)
         return max(0, min(limit - self._working, MAX_HELD - len(self._leases) + reported, MAX_SLOTS))
 
     def _advertised_capacity(self, now: float, reported: int = 0) -> int:
@@ -392,20 +386,18 @@ class StateMachine(LeaseTable):
             offers=offers,
             held=tuple(self._held_entries(now, exclude=reported)),
             done=tuple(report.entry for report in reports if isinstance(report.entry, Done)),
-            failed=tuple(
-                self._handshake.build_failure(report.entry) for report in reports if isinstance(report.entry, Failed)
-            ),
+            failed=tuple(report.entry for report in reports if isinstance(report.entry, Failed)),
             released=tuple(report.entry for report in reports if isinstance(report.entry, Released)),
             gossip=self.receives_gossip(now),
             hello=hello,
             vouchers_seen=self.vouchers_seen,
             voucher=None if hello is None else self._voucher,
             stats=stats() if stats is not None and are_stats_due else None,
-            limits=self._build_limits(reported, now) if self._handshake.root_accepts_limits else None,
+            limits=self._build_limits(reported, now),
             charges=tuple(
                 Charge(self._leases[fence].task, fence, requests)
                 for fence, requests in self._charges.items()
-                if fence in self._leases and self._handshake.root_accepts_rendering
+                if fence in self._leases
             ),
             peers=self.network.get_new_peers(),
             transports=self.network.get_new_transports(),
@@ -415,10 +407,8 @@ class StateMachine(LeaseTable):
 
     def _build_limits(self, reported: Container[int], now: float) -> ClaimLimits:
         held = [lease for lease in self._leases.values() if lease.fence not in reported]
-        limits = self.demand.build_limits(
-            held, now, is_alone=self._is_alone, limits_browser=self._handshake.root_accepts_rendering
-        )
-        if self.concurrency.processes and self._handshake.root_accepts_optional_urls:
+        limits = self.demand.build_limits(held, now, is_alone=self._is_alone, limits_browser=True)
+        if self.concurrency.processes:
             finished = Counter(lease.job for lease in held if lease.job_cores and not lease.is_working)
             slots = self.demand.compute_call_slots(held, now)
             return msgspec.structs.replace(limits, call_slots=slots, finished_calls=dict(finished))
@@ -478,12 +468,8 @@ class StateMachine(LeaseTable):
             return []
         self._abandon(poll)
         self.network.forget_root()
-        if poll.request.limits is not None:  # the root may have been replaced by an older release
-            self._handshake.root_accepts_limits, self._polls.sent_at = False, -math.inf
-            self._handshake.root_accepts_failure_reports = False
-            self._handshake.root_accepts_resources = False
-            if poll.request.hello is not None:
-                self._set_accepts_status(False)
+        if poll.request.round_trip_s is not None:  # the root may have been replaced by the previous release
+            self._polls.sent_at = -math.inf
             return []
         if not poll.reports:
             self.hold("malformed", until=now + MAX_RETRY_DELAY_S)
@@ -504,7 +490,7 @@ class StateMachine(LeaseTable):
         self._polls.in_flight = None
         self.answered_at = now
         self.live_workers, self.spread_s, self.roots = response.live_workers, response.spread_s, response.roots
-        self._record_root_features(response)
+        self.network.record_root_features(response)
         self.network.record_delivery(poll.request)
         self.pause(response.paused)
         if self._polls.resend_at < poll.sent_at:  # a resent poll does not measure the round-trip time
@@ -540,31 +526,6 @@ class StateMachine(LeaseTable):
             self.boot, self._poll_soon = boot, True
             self.network.forget_root()
         return effects
-
-    def _record_root_features(self, response: PollResponse) -> None:
-        was_capacity_reduced = self.concurrency.processes or (response.accepts_limits and not self.concurrency.slots)
-        if self._polls.number == 1 and was_capacity_reduced:
-            self._poll_soon = True  # a root that pushes tasks needs to know the full capacity
-        self._handshake.root_accepts_limits = response.accepts_limits
-        self._handshake.root_accepts_failure_reports = response.accepts_failure_reports
-        self._handshake.root_accepts_resources = response.accepts_resources
-        self.network.record_root_features(response)
-        if response.accepts_status != self._handshake.root_accepts_status:
-            self._set_accepts_status(response.accepts_status)
-        if response.accepts_rendering != self._handshake.root_accepts_rendering:
-            self._handshake.set_accepts_rendering(response.accepts_rendering)
-        self._handshake.set_accepts_optional_urls(response.accepts_optional_urls)
-
-    def _set_accepts_status(self, accepts: bool) -> None:
-        """Record whether the root understands the whole hello. Until it does, a worker with a filter takes no tasks."""
-        self._handshake.root_accepts_status = accepts
-        if accepts:
-            self.resume(HOLD_FILTER)
-            self._handshake.is_due = any(
-                (self.hello.name, self.hello.filter, self._throttle.stalls, self._voucher_stall)
-            )
-        elif self.hello.filter is not None:
-            self.hold(HOLD_FILTER)
 
     def assigned(self, push: GrantPush, now: float) -> list[Effect]:
         """Accept grants that the root has pushed.

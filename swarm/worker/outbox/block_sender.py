@@ -1,8 +1,7 @@
 """Transfer of result blocks to the root or its IPFS API.
 
 If the root stores results in Kubo, blocks go to its IPFS API, unless there is a backlog or that API fails. Otherwise
-they travel in compressed bundles. If the receiver does not accept a bundle, they are sent uncompressed: over the root's
-session if they are small, otherwise to the IPFS API.
+they travel in compressed bundles. A separate IPFS API accepts no bundles, and gets the blocks uncompressed.
 
 Failed uploads are retried with backoff, without the bundles that have arrived. The worker requests no tasks in the
 meantime.
@@ -89,7 +88,7 @@ class BlockSender:
     Args:
         storage: the source of the blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks: sends small results uncompressed.
+        send_blocks: sends small results uncompressed, for a program without ``send_bundle``.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         rng: the source of jitter.

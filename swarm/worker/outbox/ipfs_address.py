@@ -4,12 +4,10 @@ from __future__ import annotations
 
 import functools
 import ipaddress
-from collections.abc import Callable, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
 from swarm.api.client import ApiClient
-from swarm.model import Cid
 from swarm.process.lazy import import_exclusively
 from swarm.wire import Settings
 from swarm.worker.outbox.block_sender import PutBlocks
@@ -38,12 +36,6 @@ def url_to_multiaddr(url: str) -> str:
         protocol = "dns"
     port = parts.port or (443 if parts.scheme == "https" else 80)
     return f"/{protocol}/{host}/tcp/{port}/{parts.scheme}"
-
-
-async def send_blocks(api: ApiClient, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-    """Implement ``SendBlocks``, unless results go to a separate IPFS API."""
-    _, is_root = ipfs_address(api.settings, api.url)
-    return is_root and await api.send_blocks(read, size_bytes=size_bytes)
 
 
 async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bool:

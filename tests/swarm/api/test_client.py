@@ -428,7 +428,6 @@ async def test_blocks_are_sent_over_session(server: StubServer, alice: Identity,
         await api.poll(poll_request(2))
         assert server.blocks == blocks
         assert not await api.send_blocks(lambda: blocks, size_bytes=MAX_SENT_BYTES + 1)
-        assert not await api.send_bundle(b"unknown to older roots", via_session=True)
 
 
 async def test_small_upload_is_held_only_until_its_poll(server: StubServer, alice: Identity, tmp_path: Path) -> None:

@@ -21,10 +21,10 @@ from swarm.net.counted_sockets import count_bytes
 from swarm.process.settings import load
 from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.web.capture import TaskDeclined
-from swarm.wire import ErrorBody, RequestOptions
+from swarm.wire import RequestOptions
 from swarm.wire.workers import Stall, TaskFilter
 from swarm.worker.execute import execute
-from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic, find_oversized, take_within_cap
@@ -178,30 +178,27 @@ def with_hello(**fields: Any) -> Harness:
     return alice
 
 
-def test_worker_with_a_filter_takes_tasks_only_once_the_root_has_it() -> None:
+def test_first_poll_has_the_name_and_the_filter() -> None:
     rules = TaskFilter(deny_hosts=("site.test",))
     alice = with_hello(name="attic", filter=rules)
 
-    first, _ = alice.exchange(accepts_status=True)
-    second, _ = alice.exchange(accepts_status=True)
+    first, _ = alice.exchange()
 
     assert first.hello is not None
-    assert second.hello is not None
-    assert (first.free, first.hello.name, first.hello.filter) == (0, None, None)
-    assert (second.free, second.hello.name, second.hello.filter) == (3, "attic", rules)
+    assert (first.free, first.hello.name, first.hello.filter) == (3, "attic", rules)
     assert alice.is_idle()
 
 
 def test_stall_is_reported_when_it_begins_and_ends() -> None:
     alice = with_hello()
-    alice.exchange(accepts_status=True)
+    alice.exchange()
 
     alice.machine.stall("disk", FULL)
-    began, _ = alice.exchange(accepts_status=True)
+    began, _ = alice.exchange()
     alice.machine.stall("disk", FULL)
     assert alice.is_idle()
     alice.machine.resume("disk")
-    ended, _ = alice.exchange(accepts_status=True)
+    ended, _ = alice.exchange()
 
     assert [(poll.free, poll.hello and poll.hello.stall) for poll in (began, ended)] == [(0, FULL), (3, None)]
     assert ended.hello is not None
@@ -209,36 +206,23 @@ def test_stall_is_reported_when_it_begins_and_ends() -> None:
 
 def test_stall_with_a_grace_period_holds_at_once_and_is_reported_later() -> None:
     alice = with_hello()
-    alice.exchange(accepts_status=True)
+    alice.exchange()
 
     alice.machine.stall("disk", FULL, since=alice.now + 60)
-    held, _ = alice.exchange(accepts_status=True)
+    held, _ = alice.exchange()
     alice.now += 60
-    overdue, _ = alice.exchange(accepts_status=True)
+    overdue, _ = alice.exchange()
 
     assert [(poll.free, poll.hello and poll.hello.stall) for poll in (held, overdue)] == [(0, None), (0, FULL)]
 
 
 def test_draining_worker_tells_the_root_not_to_wait_for_it() -> None:
     alice = with_hello()
-    alice.exchange(accepts_status=True)
+    alice.exchange()
 
     alice.machine.drain(alice.now)
-    poll, _ = alice.exchange(accepts_status=True)
+    poll, _ = alice.exchange()
 
     assert poll.hello is not None
     assert poll.hello.stall is not None
     assert (poll.hello.stall.code, poll.hello.stall.is_planned) == ("draining", True)
-
-
-def test_older_root_gets_no_new_fields() -> None:
-    alice = with_hello(name="attic")
-    plain = msgspec.structs.replace(alice.machine.hello, name=None)
-    alice.exchange(accepts_status=True, accepts_limits=True)
-    alice.next_poll()  # meanwhile, the root was rolled back
-    alice.machine.handle_rejection(ErrorBody("bad_request", "unknown field"), alice.now)
-
-    assert alice.exchange()[0].hello == plain
-    alice.machine.stall("disk", FULL)
-    alice.advance(HEARTBEAT_S)
-    assert alice.exchange()[0].hello is None

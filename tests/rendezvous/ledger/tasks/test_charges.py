@@ -66,13 +66,12 @@ class Worker:
 
     sessions = 0
 
-    def __init__(self, world, ref, hosts, log, *, count, accepts=True):
-        self.world, self.ref, self.hosts, self.log, self.count, self.accepts = world, ref, hosts, log, count, accepts
+    def __init__(self, world, ref, hosts, log, *, count):
+        self.world, self.ref, self.hosts, self.log, self.count = world, ref, hosts, log, count
 
     async def poll(self, request):
         await trio.sleep(0.02)
         self.world.now = START + trio.current_time()
-        assert self.accepts or not request.charges
         charges = tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in request.charges)
         if charges:
             self.world.poll(self.ref, charges=charges, partial=True)
@@ -81,8 +80,7 @@ class Worker:
                 report(self.ref, LeaseRef(entry.task, entry.fence))
         granted = self.world.poll(self.ref, want=request.want, partial=True).granted
         outcomes = tuple(Outcome(entry.task, entry.fence) for entry in (*request.done, *request.released))
-        flags = {"accepts_limits": True, "accepts_rendering": self.accepts}
-        return PollResponse(request.n, outcomes, tuple(map(grant_of, granted)), live_workers=self.count, **flags)
+        return PollResponse(request.n, outcomes, tuple(map(grant_of, granted)), live_workers=self.count)
 
     async def run(self, nursery):
         now, executions, wake = trio.current_time, Executions(), Wake()
@@ -124,16 +122,16 @@ class Worker:
 @pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize(
-    ("workers", "hosts", "accepts"),
-    [(1, [SITE] * 3, False), (3, [SITE] * 3, True), (3, [SITE, *["api.test"] * 4], True)],
+    ("workers", "hosts"),
+    [(1, [SITE] * 3), (3, [SITE] * 3), (3, [SITE, *["api.test"] * 4])],
 )
-async def test_requests_of_pages_stay_within_the_rate_limit(world, autojump_clock, workers, hosts, accepts):
+async def test_requests_of_pages_stay_within_the_rate_limit(world, autojump_clock, workers, hosts):
     log = []
     with trio.move_on_after(40):
         async with trio.open_nursery() as nursery:
             for number in range(workers):
                 ref = WorkerRef(address=f"0x{number:040x}", instance="one")
-                nursery.start_soon(Worker(world, ref, hosts, log, count=workers, accepts=accepts).run, nursery)
+                nursery.start_soon(Worker(world, ref, hosts, log, count=workers).run, nursery)
     busiest = sum(host == hosts[-1] for _, host in log)
     # The root learns the cost of the first pages only after it has granted them.
     assert 0.8 * 40 * RATE_PER_S <= busiest <= 40 * RATE_PER_S + 2 * BURST

@@ -8,7 +8,7 @@ from swarm.worker.leasing.demand import LOOKAHEAD_S
 from swarm.worker.leasing.state_machine import StateMachine
 from tests.swarm.worker.leasing.test_leasing import Harness, accepted, done, grant
 
-ROOT = {"accepts_limits": True, "accepts_optional_urls": True, "live_workers": 2}
+ROOT = {"live_workers": 2}
 
 
 def start_worker(processes):
@@ -37,16 +37,12 @@ def run_calls(alice, *, call_s, rounds):
 
 def test_worker_holds_one_slow_call_per_process_and_still_crawls():
     alice = start_worker(2)
-    first, _ = alice.exchange(**ROOT)
-    assert first.free == 2
-
     assert run_calls(alice, call_s=10.0, rounds=4)[0] == [2, 2, 2, 2]
     assert alice.next_poll().free == MAX_SLOTS
 
 
 def test_limit_grows_with_quick_calls_and_shrinks_when_they_stop():
     alice = start_worker(2)
-    alice.exchange(**ROOT)
     limits, last = run_calls(alice, call_s=0.001, rounds=10)
     assert limits == [2, 2, 4, 8, 16, 32, 64, 128, 256, 256]
 
@@ -55,9 +51,3 @@ def test_limit_grows_with_quick_calls_and_shrinks_when_they_stop():
     request, _ = alice.exchange(**ROOT)
     assert request.limits.call_slots == 2
     assert alice.is_idle()
-
-
-def test_older_root_gets_no_limit_on_calls():
-    alice = start_worker(2)
-    alice.exchange(accepts_limits=True)
-    assert alice.next_poll().limits.call_slots is None

@@ -21,7 +21,7 @@ from swarm.executors.registry import load_executors
 from swarm.process.settings import load
 from swarm.protocol.poll import Failed, Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
 from swarm.web.capture import TaskFailed
-from swarm.wire import ErrorBody, Hello
+from swarm.wire import Hello
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.leasing.concurrency import Concurrency, resolve_concurrency
 from swarm.worker.leasing.effects import Effect, Start, Stop
@@ -49,7 +49,6 @@ class Job:
     body_bytes: int = 0
     voucher_wei: str | None = None
     has_crawl_delay: bool = False
-    downgraded_at: float = float("inf")
     report_after_s: float = 0.0
 
     sessions: int = 0
@@ -69,9 +68,6 @@ class Job:
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         await trio.sleep(0.02)
         self.polls += 1
-        is_new = now() < self.downgraded_at
-        if request.limits and not is_new:
-            return PollRejected(n=0, error=ErrorBody(code="bad_request", message="unknown field"))
         self.completed.update(self.leases.pop(entry.fence)[0] for entry in request.done)
         self.pending += [self.leases.pop(entry.fence)[1] for entry in request.released]
         self.tokens = min(5.0, self.tokens + (now() - self.refilled_at) * self.rate_per_s)
@@ -89,7 +85,6 @@ class Job:
             outcomes,
             tuple(grants),
             live_workers=self.workers,
-            accepts_limits=is_new,
             report_after_s=self.report_after_s,
             at_limit=any(is_host_full(request.limits, host, held[host]) for host in self.pending),
         )
@@ -273,11 +268,6 @@ async def test_few_large_bodies_are_in_memory_at_once(autojump_clock: MockClock)
 
 async def test_work_on_credit_is_limited(autojump_clock: MockClock) -> None:
     assert (await Job(many_hosts(60), voucher_wei="1").run(resolve_concurrency(WorkerSettings(), {}))).peak == 16
-
-
-@pytest.mark.parametrize("downgraded_at", [0.0, 0.03])
-async def test_older_root_is_asked_for_eight_tasks(autojump_clock: MockClock, downgraded_at: float) -> None:
-    assert (await Job(many_hosts(30), downgraded_at=downgraded_at).run()).peak == 8
 
 
 @pytest.mark.parametrize(("via", "remaining"), [("offer", 12), ("want", 0)])

@@ -1,7 +1,5 @@
 """The reports of failed attempts in a worker's polls."""
 
-import pytest
-
 from swarm.protocol.poll import Failed
 from swarm.wire import MAX_POLL_BYTES, MAX_REPORT_BYTES, encode
 from swarm.wire.codec import check_storable, fit_report
@@ -13,15 +11,14 @@ def failure(number, report):
     return Failed(task=grant(number).task.id, fence=grant(number).fence, reason="executor_error", report=report)
 
 
-@pytest.mark.parametrize("accepts", [True, False])
-def test_report_is_sent_only_to_a_root_that_accepts_it(accepts):
+def test_report_is_sent_with_the_failure():
     alice = Harness()
-    alice.exchange(grants=(grant(1),), accepts_failure_reports=accepts)
+    alice.exchange(grants=(grant(1),))
     alice.machine.report(failure(1, "the traceback"), alice.now)
     alice.advance(1)
     request = alice.next_poll()
     assert len(request.failed) == 1
-    assert (b'"report":"the traceback"' in encode(request)) is accepts
+    assert b'"report":"the traceback"' in encode(request)
 
 
 def test_large_reports_are_spread_over_polls():

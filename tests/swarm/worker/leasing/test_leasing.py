@@ -744,21 +744,21 @@ def test_recovered_leases_stay_within_protocol_limit(alice: Harness) -> None:
 
 def test_worker_that_declines_vouchers_still_runs_other_tasks(alice: Harness) -> None:
     stall = Stall(code="unpaid", message="not covered", hint="ask")
-    alice.exchange(accepts_status=True)
+    alice.exchange()
     alice.machine.decline_vouchers(stall)
-    request, effects = alice.exchange(accepts_status=True, grants=(grant(1),))
+    request, effects = alice.exchange(grants=(grant(1),))
     assert request.hello.stall == stall
     assert request.want > 0
     assert effects == [Start(grant=grant(1))]
 
     paid = msgspec.structs.replace(grant(2), task=msgspec.structs.replace(grant(2).task, voucher_wei="7"))
     alice.machine.wake_up()
-    assert alice.exchange(accepts_status=True, grants=(paid,))[1] == []  # from a root that ignores the stall
-    request, _ = alice.exchange(accepts_status=True)
+    assert alice.exchange(grants=(paid,))[1] == []  # from a root that ignores the stall
+    request, _ = alice.exchange()
     assert ([entry.task for entry in request.released], request.want) == ([task_id(2)], 0)
 
     alice.machine.decline_vouchers(None)
-    request, effects = alice.exchange(accepts_status=True, grants=(msgspec.structs.replace(paid, fence=3),))
+    request, effects = alice.exchange(grants=(msgspec.structs.replace(paid, fence=3),))
     assert request.hello.stall is None
     assert [effect.grant.fence for effect in effects] == [3]
 

@@ -16,7 +16,6 @@ from tests.swarm.worker.leasing.test_leasing import Harness, announcement, grant
 
 BOB = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 PEERS: dict[str, tuple[str, ...]] = {BOB: ("dht",)}
-NEW_ROOT = {"accepts_limits": True, "accepts_network": True}
 
 
 def heartbeat(worker: Harness, **response: Any) -> PollRequest:
@@ -27,63 +26,60 @@ def heartbeat(worker: Harness, **response: Any) -> PollRequest:
 def test_peers_are_sent_when_they_change_and_after_reconnecting() -> None:
     alice = Harness()
     alice.machine.network.peers = PEERS
-    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(3)] == [None, PEERS, None]
+    assert [heartbeat(alice).peers for _ in range(3)] == [PEERS, None, None]
 
     alice.machine.network.peers = {}
     assert alice.is_idle()
-    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(2)] == [{}, None]
+    assert [heartbeat(alice).peers for _ in range(2)] == [{}, None]
 
     alice.machine.reconnected()
-    assert [heartbeat(alice, **NEW_ROOT).peers for _ in range(3)] == [None, {}, None]
+    assert [heartbeat(alice).peers for _ in range(3)] == [{}, None, None]
 
 
-def test_older_root_gets_no_report() -> None:
+def test_root_of_the_previous_release_gets_no_round_trip() -> None:
     alice = Harness()
-    alice.start_tasks(1)
-    alice.machine.network.peers = PEERS
-    heartbeat(alice, **NEW_ROOT)
+    heartbeat(alice, accepts_round_trip=True)
     alice.advance(HEARTBEAT_S)
-    assert alice.next_poll().peers == PEERS  # meanwhile, the root was rolled back
+    assert alice.next_poll().round_trip_s is not None  # meanwhile, the root was rolled back
     alice.machine.handle_rejection(ErrorBody("bad_request", "unknown field"), alice.now)
 
-    for _ in range(2):
-        assert not {"peers", "arrivals"} & set(msgspec.json.decode(encode(heartbeat(alice, accepts_limits=True))))
+    for request in (alice.exchange()[0], heartbeat(alice)):
+        assert request.want
+        assert "round_trip_s" not in msgspec.json.decode(encode(request))
 
 
-def test_transports_are_sent_when_they_change_and_only_to_a_root_that_accepts_them() -> None:
+def test_transports_are_sent_when_they_change_and_after_reconnecting() -> None:
     alice = Harness()
     alice.machine.network.peers = PEERS
     alice.machine.network.transports = {BOB: WEBSOCKET}
-    root = NEW_ROOT | {"accepts_transports": True}
-    assert [heartbeat(alice, **NEW_ROOT).transports for _ in range(3)] == [None] * 3
-    assert [heartbeat(alice, **root).transports for _ in range(3)] == [None, {BOB: WEBSOCKET}, None]
+    assert [heartbeat(alice).transports for _ in range(2)] == [{BOB: WEBSOCKET}, None]
 
     alice.machine.network.transports = {BOB: HOLE_PUNCH}
-    assert [heartbeat(alice, **root).transports for _ in range(2)] == [{BOB: HOLE_PUNCH}, None]
+    assert [heartbeat(alice).transports for _ in range(2)] == [{BOB: HOLE_PUNCH}, None]
 
     alice.machine.reconnected()
-    assert [heartbeat(alice, **root).transports for _ in range(3)] == [None, {BOB: HOLE_PUNCH}, None]
+    assert [heartbeat(alice).transports for _ in range(3)] == [{BOB: HOLE_PUNCH}, None, None]
 
 
 def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
     alice = Harness()
-    alice.exchange(**NEW_ROOT)
+    alice.exchange()
     alice.machine.announced(announcement(1), alice.now)
     alice.machine.wake_up([task_id(2)], alice.now)
     vias = {1: "offer", 2: "offer", 3: "want"}
 
-    heartbeat(alice, grants=tuple(msgspec.structs.replace(grant(n), via=via) for n, via in vias.items()), **NEW_ROOT)
+    heartbeat(alice, grants=tuple(msgspec.structs.replace(grant(n), via=via) for n, via in vias.items()))
 
-    assert [heartbeat(alice, **NEW_ROOT).arrivals for _ in range(2)] == [Arrivals(total=3, by_gossip=1), None]
+    assert [heartbeat(alice).arrivals for _ in range(2)] == [Arrivals(total=3, by_gossip=1), None]
 
 
 def test_tasks_that_no_message_named_do_not_count_as_gossip() -> None:
     alice = Harness()
-    alice.exchange(**NEW_ROOT)
+    alice.exchange()
     alice.machine.announced(announcement(1), alice.now)
 
-    alice.exchange(grants=(grant(2), grant(3)), **NEW_ROOT)
-    heartbeat(alice, grants=(grant(1),), **NEW_ROOT)
+    alice.exchange(grants=(grant(2), grant(3)))
+    heartbeat(alice, grants=(grant(1),))
 
     assert alice.machine.network.arrivals == Arrivals(total=3, by_gossip=0)
 
