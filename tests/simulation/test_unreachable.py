@@ -11,6 +11,7 @@ from harness.simulation.scenarios import new_database
 from harness.simulation.sites import Response, SimulatedSite
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.reachability import FIRST_QUARANTINE_S
+from rendezvous.policy.retry import COOL_OFF_S
 
 pytestmark = pytest.mark.slow
 
@@ -93,6 +94,24 @@ def test_retry_of_a_sites_only_page_goes_to_another_worker(tmp_path):
 
         assert count_outcomes(fleet) == {("completed", 2): 1}
         assert count_grants(fleet, [task], alice) == 1
+
+
+def test_retry_does_not_wait_for_a_worker_that_is_cooling_off(tmp_path):
+    with open_swarm(tmp_path, workers=2) as fleet:
+        alice, bob = fleet.workers.values()
+        unreachable = fleet.sites.all[HOST].unreachable_from = {alice.name: "connect", bob.name: "blocked"}
+        alice.hold(15.0)
+        fleet.submit([HOST])
+        fleet.run(16.0)
+        (task,) = fleet.submit([HOST])
+        while not count_grants(fleet, [task], alice):
+            fleet.run(1.0)
+        fleet.run(1.0)
+        del unreachable[alice.name]
+
+        fleet.run(COOL_OFF_S / 3)
+
+        assert fleet.completed == 1
 
 
 @pytest.mark.parametrize("workers", [1, 3])

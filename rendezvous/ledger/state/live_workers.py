@@ -123,9 +123,11 @@ class LiveWorkers:
         """Return the live workers that meet the requirements."""
         return [ref for ref, _ in self.iter_eligible(requirements, now=now)]
 
-    def iter_eligible(self, requirements: Requirements, *, now: float) -> Iterator[tuple[WorkerRef, WorkerFacts]]:
-        """Yield the same workers with their capabilities."""
-        for ref, (facts, at) in self._list_interchangeable():
+    def iter_eligible(
+        self, requirements: Requirements, *, now: float, among: Iterable[WorkerRef] | None = None
+    ) -> Iterator[tuple[WorkerRef, WorkerFacts]]:
+        """Yield the same workers with their capabilities, or only those that are also in ``among``."""
+        for ref, (facts, at) in self._list_interchangeable(among):
             if now - at <= LIVE_S and not facts.is_off_duty and check_requirements(requirements, facts) is None:
                 yield ref, facts
 
@@ -143,6 +145,10 @@ class LiveWorkers:
             for ref, (facts, at) in self._list_interchangeable()
         )
 
-    def _list_interchangeable(self) -> Iterable[tuple[WorkerRef, tuple[WorkerFacts, float]]]:
-        """Return the last polls of the workers that can take over each other's tasks."""
-        return (item for item in self._last_polls.items() if self._programs.runs_every_job(item[0].address))
+    def _list_interchangeable(
+        self, among: Iterable[WorkerRef] | None = None
+    ) -> Iterator[tuple[WorkerRef, tuple[WorkerFacts, float]]]:
+        """Yield the last polls of the workers that can take over each other's tasks."""
+        for ref in self._last_polls if among is None else among:
+            if ref in self._last_polls and self._programs.runs_every_job(ref.address):
+                yield ref, self._last_polls[ref]

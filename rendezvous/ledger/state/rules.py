@@ -75,10 +75,10 @@ QUARANTINED_EVERYWHERE: Final = Sql("""
     SELECT address, instance FROM records JOIN workers ON workers.n = records.worker
     WHERE host = :everywhere AND quarantined_until > :now
 """)
-QUARANTINED_FROM_KIND: Final = Sql("""
-    SELECT address, instance FROM hosts
+BARRED_FROM_HOST: Final = Sql("""
+    SELECT address, instance, quarantined_until FROM hosts
     JOIN records ON records.host = hosts.n JOIN workers ON workers.n = records.worker
-    WHERE hosts.host = :kind AND quarantined_until > :now
+    WHERE hosts.host = :host AND (quarantined_until > :now OR records.held_until > :now)
 """)
 #: Finds the host number that stands for all hosts in ``records``.
 WILDCARD_HOST: Final = Sql("SELECT n FROM hosts WHERE host = :everywhere")
@@ -150,7 +150,7 @@ class RuleCache:
     def __init__(self, tx: TransactionContext) -> None:
         self._tx: Final = tx
         self._records: Final[dict[int, dict[int, HostRecord]]] = {}
-        self._quarantined_by_host: Final[dict[str, set[WorkerRef]]] = {}
+        self._barred_by_host: Final[dict[str, dict[WorkerRef, float]]] = {}
         #: The host number of each scope in those records, and all workers' records by scope (``policy.faults``).
         self._scopes: Final[dict[str, int]] = {}
         self._faults: Final[dict[str, dict[int, tuple[WorkerRef, HostRecord]]]] = {}
@@ -273,16 +273,22 @@ class RuleCache:
 
     def list_quarantined_from_function(self, requirements: Requirements) -> set[WorkerRef]:
         """Return the workers that may not run a function. The record of such a quarantine has its kind as the host."""
-        return self.list_quarantined_on(requirements.kind) if requirements.rules.returns_value else set()
-
-    def list_quarantined_on(self, host: str) -> set[WorkerRef]:
-        """Return the workers that have a quarantine for this particular host."""
-        if not self._tx.counter(RECORD):
+        if not requirements.rules.returns_value:
             return set()
-        if host not in self._quarantined_by_host:
-            rows = self._tx.db.rows(QUARANTINED_FROM_KIND, kind=host, now=self._tx.now)
-            self._quarantined_by_host[host] = {WorkerRef(address, instance) for address, instance in rows}
-        return self._quarantined_by_host[host]
+        return {ref for ref, until in self._load_barred(requirements.kind).items() if until > self._tx.now}
+
+    def list_barred_from(self, host: str) -> set[WorkerRef]:
+        """Return the workers that are cooling off or quarantined on this particular host."""
+        return set(self._load_barred(host))
+
+    def _load_barred(self, host: str) -> dict[WorkerRef, float]:
+        """Return those workers with the end of their latest quarantine, or 0."""
+        if not self._tx.counter(RECORD):
+            return {}
+        if host not in self._barred_by_host:
+            rows = self._tx.db.rows(BARRED_FROM_HOST, host=host, now=self._tx.now)
+            self._barred_by_host[host] = {WorkerRef(address, name): until or 0.0 for address, name, until in rows}
+        return self._barred_by_host[host]
 
     @cached_property
     def _wildcard_host(self) -> int | None:
@@ -294,7 +300,7 @@ class RuleCache:
         if host not in current:
             tx.next(RECORD)
         self._records[worker] = current | {host: record}
-        self._quarantined_by_host.clear()
+        self._barred_by_host.clear()
         self._faults.clear()
         values = attrs.asdict(record) | {
             "worker": worker,

@@ -292,7 +292,7 @@ class Claimants:
         tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
         excluded = tried | tx.rule_cache.list_excluded(requirements)
         if host is not None:
-            excluded |= tx.rule_cache.list_quarantined_on(host.host)
+            excluded |= tx.rule_cache.list_barred_from(host.host)
         elif requirements.has_urls and tx.counter(RECORD):
             return False  # the others may be quarantined on some hosts, so each host is checked separately
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)

@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Iterable, Iterator, Set
+from itertools import islice
 from typing import Final
 
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow
 from rendezvous.ledger.state.audit_log import log_action
@@ -57,7 +59,7 @@ def requeue_failed_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
         return False
     failed = {failure.worker for failure in row.failures()}
     barred = (row.requirements.passed_over - failed) | row.requirements.declined_by | {worker.n}
-    others = _list_available(tx, row) - barred
+    others = _sample_available(tx, row, barred=barred, failed=failed, reaching=reaching)
     if not others:
         return False
     row.add_loss(Loss(worker.n, tx.now, is_failure=True))
@@ -86,13 +88,24 @@ def _pass_over(tx: Transaction, row: TaskRow, worker: int, others: Set[int]) -> 
     tx.hosts.place(row, passed_over=passed_over | {worker})
 
 
-def _list_available(tx: Transaction, row: TaskRow) -> set[int]:
-    excluded = tx.rule_cache.list_excluded(row.requirements) | tx.rule_cache.list_quarantined_on(row.host_name)
-    refs = [
-        ref
-        for ref, facts in tx.fleet.iter_eligible(row.requirements, now=tx.now)
-        if ref not in excluded and not facts.is_stalled and not declines(facts, row.host_name)
-    ]
+def _sample_available(
+    tx: Transaction, row: TaskRow, *, barred: Set[int], failed: Set[int], reaching: Set[int]
+) -> set[int]:
+    """Return enough of the workers that could run a page for the rules to decide as they would with all of them.
+
+    Listing all of them would hold up the ledger's writer in a large swarm.
+    """
+    excluded = tx.rule_cache.list_excluded(row.requirements) | tx.rule_cache.list_barred_from(row.host_name)
+    excluded |= {tx.worker_by_number(number).ref for number in barred}
+
+    def iter_available(among: Iterable[WorkerRef] | None = None) -> Iterator[WorkerRef]:
+        for ref, facts in tx.fleet.iter_eligible(row.requirements, now=tx.now, among=among):
+            if ref not in excluded and not facts.is_stalled and not declines(facts, row.host_name):
+                yield ref
+
+    untried_first = (tx.worker_by_number(number).ref for number in (*(reaching - failed), *(reaching & failed)))
+    size = LARGE_SWARM + len(failed | row.requirements.passed_over)
+    refs = [*islice(iter_available(), size), *islice(iter_available(untried_first), 1)]
     return {worker.n for worker in tx.workers(refs)}
 
 
