@@ -15,7 +15,7 @@ import contextlib
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
@@ -30,7 +30,7 @@ from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
-from rendezvous.errors import RETRY_AFTER_OUTAGE_S, STORE_UNAVAILABLE
+from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
@@ -64,6 +64,11 @@ if TYPE_CHECKING:
 
 #: Boots per worker with a cached response: the current one, and the previous one for late polls.
 MAX_CACHED_BOOTS: Final = 2
+_NOT_CHECKED: Final = Refusal(
+    RefusalCode.IPFS_UNAVAILABLE,
+    "the root is waiting for its store or its parser to check this result; keep the result and retry",
+    RETRY_AFTER_OUTAGE_S,
+)
 
 
 @attrs.define(eq=False)
@@ -111,7 +116,7 @@ class PollHandler:
     _verifications: StoreWork[tuple[WorkerRef, Done], Done, DoneItem | Refusal] = attrs.field(
         factory=StoreWork, init=False
     )
-    _grant_work: StoreWork[LeaseRef, Granted, Granted] = attrs.field(factory=StoreWork, init=False)
+    _grant_work: StoreWork[Hashable, Granted, Granted] = attrs.field(factory=StoreWork, init=False)
 
     async def handle(
         self,
@@ -250,8 +255,6 @@ class PollHandler:
         return msgspec.structs.replace(response, retry_after_s=max(delay_s, response.retry_after_s or 0.0))
 
     async def _process(self, worker: Worker, poll: PollRequest, received: Received) -> PollResponse:
-        if worker.awaits_grants:  # grants that piled up while the store hangs would all reach their sites at once
-            poll = msgspec.structs.replace(poll, offers=(), want=0)
         with self._fleet.load_meter.track_request():
             return await self._apply(worker, poll, received)
 
@@ -276,7 +279,7 @@ class PollHandler:
                 facts=worker.facts,
                 done=verified,
                 failed=tuple(copy_as(FailedItem, failed) for failed in poll.failed),
-                released=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.released),
+                released=(*(LeaseRef(entry.task, entry.fence) for entry in poll.released), *worker.late_grants),
                 unstarted=_list_unstarted(poll),
                 # The worker still holds tasks that failed verification, so they must not be granted again.
                 held=(
@@ -287,7 +290,7 @@ class PollHandler:
                 charges=tuple((LeaseRef(entry.task, entry.fence), entry.requests) for entry in poll.charges),
                 # An earlier offer to everyone may since have been replaced by one to another worker.
                 offers=tuple(filterfalse(withheld.__contains__, poll.offers))[: poll.free],
-                want=poll.want,
+                want=self._limit_want(worker, poll),
                 reserved=self._fleet.reserved(exclude=worker) if poll.want else (),
                 room=poll.free,
                 withheld=tuple(withheld),
@@ -309,6 +312,16 @@ class PollHandler:
         if (report_after_s := self._fleet.load_meter.report_after_s) and not worker.urgent:
             return msgspec.structs.replace(response, report_after_s=report_after_s, at_limit=result.at_limit)
         return response
+
+    def _limit_want(self, worker: Worker, poll: PollRequest) -> int:
+        """Return the number of tasks to grant besides the offers.
+
+        If an idle worker was offered a single page, any other has become ready since then, and is another's turn.
+        """
+        if len(poll.offers) != 1 or poll.held or poll.done:
+            return poll.want
+        pending = self._fleet.offers.get(poll.offers[0])
+        return 0 if pending is not None and pending.worker is worker else poll.want
 
     @property
     def _services(self) -> Services:
@@ -332,22 +345,27 @@ class PollHandler:
         if self._store.is_local:
             return await check(poll.done)
         outcomes = await self._verifications.collect({(worker.ref, done): done for done in poll.done}, check)
-        return [outcomes.get((worker.ref, done), STORE_UNAVAILABLE) for done in poll.done]
+        return [outcomes.get((worker.ref, done), _NOT_CHECKED) for done in poll.done]
 
     async def _prepare_grants(self, worker: Worker, result: PollResult) -> PollResult:
-        """Add what the store has for the grants. The ledger resends those that are not ready with the next poll."""
-        prepare = partial(prepare_grants, facts=worker.facts, services=self._services)
+        """Add what the store has for the grants, and remove those that are not ready in time.
+
+        The worker's next poll releases those. If they were sent late instead, all workers' pages would reach their site
+        together, even if it had been paused in the meantime. The task's next grant collects what was prepared.
+        """
+        facts = worker.facts
+        prepare = partial(prepare_grants, facts=facts, services=self._services)
         if self._store.is_local:
             return msgspec.structs.replace(result, granted=await prepare(result.granted))
-        grants = {LeaseRef(grant.task.id, grant.fence): grant for grant in result.granted}
+        grants: dict[Hashable, Granted] = {
+            (grant.task.id, facts.versions.get(grant.task.kind), facts.labels): grant for grant in result.granted
+        }
         prepared = await self._grant_work.collect(grants, prepare)
-        ready = tuple(
-            msgspec.structs.replace(grant, task=prepared[lease].task)
-            for lease, grant in grants.items()
-            if lease in prepared
+        ready = tuple(_add_prepared(grant, prepared[key]) for key, grant in grants.items() if key in prepared)
+        worker.late_grants = tuple(
+            LeaseRef(grant.task.id, grant.fence) for key, grant in grants.items() if key not in prepared
         )
-        was_waiting, worker.awaits_grants = worker.awaits_grants, len(ready) < len(grants)
-        retry_after_s = RETRY_AFTER_OUTAGE_S if was_waiting or worker.awaits_grants else result.retry_after_s
+        retry_after_s = RETRY_AFTER_OUTAGE_S if worker.late_grants else result.retry_after_s
         return msgspec.structs.replace(result, granted=ready, retry_after_s=retry_after_s)
 
     def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
@@ -425,6 +443,13 @@ class PollHandler:
         )
 
 
+def _add_prepared(grant: Granted, prepared: Granted) -> Granted:
+    """Copy what ``prepare_grants`` has changed, possibly in an earlier grant of the same task."""
+    replace, source = msgspec.structs.replace, prepared.task
+    task = replace(grant.task, spec=source.spec, earlier=source.earlier, arguments=source.arguments)
+    return replace(grant, task=task)
+
+
 def _remove_arguments(response: PollResponse) -> PollResponse:
     """Return the response to repeat. The first one may have been lost because it was too large for the link."""
     if not any(grant.task.arguments for grant in response.grants):
@@ -444,10 +469,10 @@ def _includes_all(results: Sequence[DoneItem], received: Received) -> bool:
 
 
 def _list_renewals(poll: PollRequest, rejected: Sequence[TaskOutcome]) -> tuple[LeaseRef, ...]:
-    """Return the leases that the worker asks to renew, and those whose results are waiting for the store."""
+    """Return the leases that the worker asks to renew, and those whose results are still being checked."""
     return (
         *(LeaseRef(entry.task, entry.fence) for entry in poll.held if entry.renew),
-        *(LeaseRef(entry.task, entry.fence) for entry in rejected if entry.outcome is STORE_UNAVAILABLE),
+        *(LeaseRef(entry.task, entry.fence) for entry in rejected if entry.outcome is _NOT_CHECKED),
     )
 
 

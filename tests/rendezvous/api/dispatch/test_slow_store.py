@@ -17,6 +17,7 @@ from swarm.content.cid import raw_cid
 from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
 from tests.rendezvous.api.dispatch.test_session import SessionClient, open_session
+from tests.rendezvous.crawler.quality.test_baselines import CURRENT, build_hello, complete, submit
 
 pytestmark = pytest.mark.kubo
 
@@ -68,3 +69,25 @@ async def test_hung_kubo_delays_only_the_result(tmp_path: Path, kubo: Kubo, is_u
                 assert result["error"]["code"] == "ipfs_unavailable"
             assert result["status"] == "completed"
         assert await api.server.store.get(raw_cid(PAGE)) == PAGE
+
+
+async def test_page_whose_baseline_was_delayed_needs_a_new_grant(tmp_path: Path, kubo: Kubo) -> None:
+    fields, urls = {"name": "h1::text"}, ["https://shop.example/tea"]
+    async with running_api(tmp_path, ipfs=kubo.multiaddr) as api:
+        alice = await api.worker("alice")
+        await submit(api, fields, urls)
+        first = await alice.poll(hello=build_hello(CURRENT), want=1)
+        await complete(api, alice, first["grants"], CURRENT, lambda _: {"name": "Tea"})
+        job = await submit(api, fields, urls, since="last")
+
+        with kubo.frozen():
+            assert not (await alice.poll(want=1)).get("grants")
+            assert (await api.operator.post(f"/v1/jobs/{job}/pause", {})).status == 200
+        assert not (await alice.poll(want=1)).get("grants")
+
+        await api.operator.post(f"/v1/jobs/{job}/resume", {})
+        while not (grants := (await alice.poll(want=1)).get("grants")):
+            pass
+        (task,) = (grant["task"] for grant in grants)
+        assert (task["urls"], task.get("attempt", 1)) == (urls, 1)
+        assert task["earlier"]["outcome"]["headers"] == {"etag": "1"}
