@@ -121,7 +121,7 @@ def test_distant_worker_gets_its_share_by_gossip_without_refused_claims(fleet):
     fleet.run(30.0)
 
     assert count_shares(fleet, tasks)[0] >= 8
-    assert alice.state.network.arrivals.by_gossip >= 5  # a poll that is under way can bring the page first
+    assert alice.state.network.arrivals.by_gossip >= 8
     assert fleet.root.counts["claims"] == fleet.root.counts["claims granted"]
     assert set(fleet.announced.values()) == {1}
 

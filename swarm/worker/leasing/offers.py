@@ -138,8 +138,13 @@ class OfferQueue:
         return taken
 
     def list_gossiped(self, request: PollRequest, grants: Iterable[Grant]) -> Container[TaskId]:
-        """Return the granted tasks that an announcement had named, given the poll that followed the last ``take``."""
-        return self.taken_from_gossip.intersection(request.offers, (grant.task.id for grant in grants))
+        """Return the granted tasks that an announcement had named, given the poll that followed the last ``take``.
+
+        An announcement can arrive during that poll, which then gets the task without having claimed it.
+        """
+        granted = {grant.task.id for grant in grants}
+        unclaimed = {task for task in granted if task in self._offers and self._offers[task].is_gossip}
+        return unclaimed | self.taken_from_gossip.intersection(request.offers, granted)
 
     def due_in_s(self, now: float) -> float | None:
         """Return the time until the first offer is due, or None if the queue is empty."""
