@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 import operator
+import reprlib
 import weakref
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Final
@@ -34,6 +35,13 @@ class OrderedCopy:
         # The standard iterator raises its error if the size changes. It also ends the loop before a needless search.
         return map(operator.itemgetter(1), zip(plain.__iter__(), ordered, strict=False))
 
+    @reprlib.recursive_repr("set(...)")
+    def __repr__(self) -> str:
+        members = ", ".join(map(repr, self))  # from Python 3.13, the standard method ignores __iter__
+        if not members:
+            return super().__repr__()
+        return f"{{{members}}}" if self.plain_type is set else f"{type(self).__name__}({{{members}}})"
+
     def __reduce__(self) -> tuple[object, ...]:
         return self.plain_type, *super().__reduce__()[1:]
 
@@ -44,10 +52,6 @@ class _OrderedFrozenSet(OrderedCopy, frozenset[Any]):
 
 class _OrderedSet(OrderedCopy, set[Any]):
     __slots__ = ()
-
-    def __repr__(self) -> str:
-        text = super().__repr__()
-        return text.removeprefix("set(").removesuffix(")") if self and self.plain_type is set else text
 
     def pop(self) -> object:
         _, remaining = _orders.get(id(self), ((), ()))
