@@ -14,6 +14,7 @@ import itertools
 import operator
 import os
 import sys
+import threading
 from collections.abc import Callable, Collection, Container, Iterable, Iterator, Sequence
 from importlib.machinery import ModuleSpec
 from types import ModuleType
@@ -49,9 +50,21 @@ _pending: Final[dict[str, list[str]]] = {}
 class _Finder:
     """An import hook that lets the later ones find a module, and wraps the ``exec_module`` method of its loader."""
 
+    def __init__(self) -> None:
+        #: The modules that it is looking for, each with its thread. Another hook may also ask all others.
+        self._searches: Final[set[tuple[str, int]]] = set()
+
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
-        if name.startswith("swarm."):
+        search = name, threading.get_ident()
+        if name.startswith("swarm.") or search in self._searches:
             return None
+        self._searches.add(search)
+        try:
+            return self._ask_later_hooks(name, path, target)
+        finally:
+            self._searches.remove(search)
+
+    def _ask_later_hooks(self, name: str, path: Sequence[str] | None, target: Any) -> ModuleSpec | None:
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             if not hasattr(finder, "find_spec"):  # Python 3.11 also accepts an older protocol
                 return None

@@ -18,7 +18,11 @@ FILES = {
 }
 PROGRAM = """
 import importlib.util, json, sys, traceback
+class Delegating:
+    def find_spec(self, *args):
+        return next(filter(None, (one.find_spec(*args) for one in sys.meta_path if one is not self)), None)
 from swarm.dropin import core
+sys.meta_path.insert(1, Delegating())
 sys.path.append(sys.argv[1])
 import lib.late, xmlrpc.client
 for module, name in [(lib.early, "STYLE"), (lib.late, "LIMIT"), (xmlrpc.client, "MAXINT")]:
