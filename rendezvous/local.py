@@ -91,7 +91,8 @@ class ProgramServer:
                 return None, JoinResponse(conflict="its proxy variables differ from this program's")
             self._server.by_worker.update(dict.fromkeys(program.workers, self._build_server(program)))
             self._server.waker.wakes_all = True
-        member = LocalProgram(workers=program.workers, rate_per_s=program.rate_per_s)
+        agent = user_agent(program.contact, role="root")
+        member = LocalProgram(workers=program.workers, rate_per_s=program.rate_per_s, agent=agent)
         self._programs.connected += (member,)
         return member, JoinResponse()
 

@@ -76,6 +76,7 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
 from swarm.process.extras import explain_missing_libp2p
+from swarm.web.agent import user_agent
 from swarm.wire import PeerSettings
 from swarm.wire.components import Components
 
@@ -536,6 +537,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         trusted_workers=frozenset(settings.trusted_worker),
         archive_after_s=settings.archive_after,
         recovery_waits=settings.recovery_waits,
+        agent=user_agent(settings.contact, role="root"),
         # Every root has the seed, but a copy of the ledger does not contain it.
         request_key=hmac.digest(directory.seed, b"task-swarm requests", hashlib.sha256),
     )

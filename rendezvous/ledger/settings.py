@@ -45,6 +45,7 @@ class LedgerSettings:
         trusted_workers: the addresses of the workers that are trusted without an invite (see ``ledger.trust``).
         recovery_waits: the length of a recovery's grace period.
         programs: the programs that share a local swarm.
+        agent: the root's User-Agent, which workers send for tasks that share cookies.
     """
 
     host_rate_per_s: float = HOST_RATE_PER_S
@@ -65,6 +66,7 @@ class LedgerSettings:
     trusted_workers: frozenset[Address] = frozenset()
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
     programs: LocalPrograms = attrs.field(factory=LocalPrograms, eq=False)
+    agent: str | None = None
 
     def list_trusted(self) -> frozenset[Address]:
         """Return the workers that are trusted without an invite, including those of a local swarm's programs."""

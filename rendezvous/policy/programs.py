@@ -24,12 +24,14 @@ class LocalProgram:
         rate_per_s: its rate limit per host, or 0 for none.
         jobs: the jobs that it has claimed.
         hosts: the numbers of the hosts for which it was granted tasks, as keys.
+        agent: the User-Agent of its jobs, which has its contact details.
     """
 
     workers: tuple[Address, ...]
     rate_per_s: float
     jobs: set[JobId] = attrs.field(factory=set)
     hosts: LRUCache[int, None] = attrs.field(factory=lambda: LRUCache(MAX_HOSTS))
+    agent: str | None = None
 
 
 @attrs.define(eq=False)

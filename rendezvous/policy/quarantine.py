@@ -1,9 +1,8 @@
 """Cool-off periods and quarantine for a worker that a host has blocked or rate-limited.
 
-Records are kept per (worker, host). The worker can still serve other sites, and its reports do not slow down other
-workers unless they are confirmed. A report with ``Retry-After`` is a rate limit and only causes a cool-off. Any other
-report is a strike, and consecutive strikes on different pages lead to quarantine. Concurrent requests count as one
-strike.
+Records are kept per (worker, host), so the worker can still serve other sites. A report with ``Retry-After`` is a rate
+limit, for which all workers wait. Any other report is a strike, which does not slow down other workers unless it is
+confirmed. Consecutive strikes on different pages lead to quarantine. Concurrent requests count as one strike.
 """
 
 from __future__ import annotations
@@ -30,6 +29,8 @@ MAX_BLOCKING_HOSTS: Final = 100
 REQUEUE_RESTRICTION_S: Final = 3_600.0
 #: ``Retry-After: 0`` must not cause a tight loop.
 MIN_WAIT_S: Final = 1.0
+#: The root cannot verify a report, so an untrusted worker's alone stops the other workers for at most this long.
+MAX_UNCONFIRMED_WAIT_S: Final = 300.0
 
 
 @attrs.frozen(kw_only=True)
@@ -161,6 +162,12 @@ def confirmed_until(record: HostRecord, others: Iterable[HostRecord], *, now: fl
     if not confirmations or record.held_until is None:
         return None
     return min(record.held_until, max(confirmations))
+
+
+def shared_wait_s(record: HostRecord, *, is_trusted: bool, now: float) -> float:
+    """Return how long all workers wait after a rate limit, given the record of the worker that reported it."""
+    wait_s = (record.held_until or now) - now
+    return wait_s if is_trusted else min(wait_s, MAX_UNCONFIRMED_WAIT_S)
 
 
 def share_left(workers: int) -> float:

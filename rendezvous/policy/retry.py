@@ -1,8 +1,8 @@
 """Retry policy for failed attempts and lost workers.
 
-Retries back off exponentially from 15 s, with jitter. A site's ``Retry-After`` header delays the worker that received
-it (see ``quarantine``) rather than the task, so another worker can take the task in the meantime. This module also
-computes the longest time that all attempts can take, because a dedupe key must outlive them.
+Retries back off exponentially from 15 s, with jitter. A site's ``Retry-After`` header holds the whole host (see
+``quarantine``) rather than the task. This module also computes the longest time that all attempts can take, because a
+dedupe key must outlive them.
 """
 
 from __future__ import annotations

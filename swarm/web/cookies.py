@@ -27,7 +27,7 @@ from swarm.wire import MAX_COOKIE_AGE_S, MAX_COOKIES, Cookie
 class Cookies:
     """The cookies of one task, starting with those ``saved`` by earlier tasks.
 
-    ``agent`` is the User-Agent that logged in. It is sent with the cookies, because sites bind sessions to it.
+    ``agent`` is the User-Agent of all tasks that share the cookies, because sites bind sessions to it.
     Cookies that exceed a limit are counted in ``losses``.
     """
 

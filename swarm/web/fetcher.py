@@ -83,7 +83,7 @@ class FetchSettings:
         timeout_s: The time limit from the first DNS lookup to the last byte, excluding crawl delays.
         allow_private: Allow requests to loopback and private addresses.
         allow_networks: Non-public networks to allow, such as "10.1.0.0/16".
-        contact: A URL or email address for site owners, sent in the User-Agent.
+        contact: A URL or email address for site owners, sent in the User-Agent or the ``From`` header.
         site_ca_file: A PEM file of additional CA certificates to trust for sites.
         task_filter: The hosts that may be contacted, as sites or as proxies.
         allow_unresolved: Leave names that do not resolve on this machine to the proxy in the environment.
@@ -268,10 +268,10 @@ class Fetcher:
                     is_reserved = tdm_rules is not None and tdm_rules.opts_out(next_url)
                     # Only the page can lift the site's reservation, and a 304 would not include it.
                     request = builder.build(next_url, {} if is_reserved else conditions.get(next_url, {}))
-                    send_request = partial(
-                        get_once, caps=caps, cookies=cookies, sent=request, skip_body=skip_body, keep_body=keep_body
+                    send = partial(get_once, caps=caps, cookies=cookies, skip_body=skip_body, keep_body=keep_body)
+                    hop = await self._fetch_hop(
+                        next_url, request, send, timeout, options.proxy, gate=gate, cookies=cookies
                     )
-                    hop = await self._fetch_hop(next_url, send_request, timeout, options.proxy, gate, cookies=cookies)
                 except TaskDeferred as exc:
                     if not exc.site_held or host_of(next_url) == host_of(url):
                         raise
@@ -319,14 +319,15 @@ class Fetcher:
 
         async def send_request(*args: Any, **kwargs: Any) -> Hop:
             on_admitted()
-            return await get_once(*args, caps=caps, sent=attrs.evolve(request, is_exchange=True), **kwargs)
+            return await get_once(*args, caps=caps, **kwargs)
 
+        request = attrs.evolve(request, is_exchange=True)
         url = canonical_or_refused(url)
         options = msgspec.structs.replace(options, proxy=proxy)
         tdm_rules = await self._check_site(url, purpose, options, cookies, gate, site=url)
         with trio.move_on_after(self._settings.timeout_s) as timeout:
             caps = _build_caps(self._settings, gate, timeout)
-            hop = await self._fetch_hop(url, send_request, timeout, proxy, gate, cookies=cookies)
+            hop = await self._fetch_hop(url, request, send_request, timeout, proxy, gate=gate, cookies=cookies)
             raise_if_blocked(hop.url, hop.status, hop.headers, hop.body, now=self._clock())
             if purpose and hop.location is None:
                 self._check_page_preferences(hop, purpose, proxy, tdm_rules)
@@ -336,11 +337,12 @@ class Fetcher:
     async def _fetch_hop(
         self,
         url: str,
+        request: RequestParts,
         send: Callable[..., Awaitable[Hop]],
         timeout: trio.CancelScope,
         proxy: str | None,
-        gate: Gate,
         *,
+        gate: Gate,
         cookies: Cookies | None,
     ) -> Hop:
         self._check_hosts(url, proxy)
@@ -348,7 +350,8 @@ class Fetcher:
         agent = self._agent
         if cookies is not None and cookies.agent and is_swarm_agent(cookies.agent):
             agent = cookies.agent
-        send_request = partial(send, user_agent=agent, tls=self._tls, signer=self._signer(), proxy=via)
+            request = self._add_contact(request, agent)
+        send_request = partial(send, sent=request, user_agent=agent, tls=self._tls, signer=self._signer(), proxy=via)
         with self._origins.pin(origin_of(url), proxy) as origin, contextlib.ExitStack() as stack:
             if (rules := origin.get_fresh_rules()) is None:
                 with _pause_deadline(timeout):
@@ -374,6 +377,13 @@ class Fetcher:
             finally:
                 origin.next_request_at = trio.current_time() + origin.crawl_delay_s
                 origin.lock.release()
+
+    def _add_contact(self, request: RequestParts, agent: str) -> RequestParts:
+        """Send the worker's contact details in the ``From`` header if a job's User-Agent lacks them."""
+        contact = self._settings.contact
+        if not contact or contact in agent or "from" in map(str.lower, request.headers):
+            return request
+        return attrs.evolve(request, headers={**request.headers, "From": contact.removeprefix("mailto:")})
 
     async def _check_site(
         self, url: str, purpose: str | None, options: RequestOptions, cookies: Cookies | None, gate: Gate, *, site: str

@@ -200,7 +200,7 @@ class TaskBody(Response, frozen=True):
     trusts_rows: bool = False
     #: How to tell that the session in ``cookies`` is still valid.
     login_evidence: LoginEvidence | None = None
-    #: The User-Agent with which that session was opened.
+    #: The User-Agent to send with ``cookies``, whether or not they come from a login.
     login_agent: str | None = None
     #: The requester, if the task has code and the operator allows that requester to send it. Only the root sets this.
     code_sender: str | None = None

@@ -120,6 +120,8 @@ class SharedCookies:
             raise
 
     async def _save_changes(self) -> None:
+        if self._request is not None and self._request.is_exchange:  # its requester keeps the cookies
+            return
         if changes := self._jar.take_changes():
             stored = {unquote_plus(cookie.value or "").strip('"').lower() for cookie in changes}
             if stored & self._query_values:

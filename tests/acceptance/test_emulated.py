@@ -176,7 +176,7 @@ def test_three_platforms_share_a_paid_crawl(scene, network, windows, paying):
     agents, all_have_pages = set(), threading.Event()
 
     def wait_for_all(request):
-        agents.add(request.headers["user-agent"])
+        agents.add(request.headers["from"])
         if len(agents) == len(names):
             all_have_pages.set()
         if is_shared:

@@ -113,7 +113,7 @@ def _holder(root: Root, job: str, workers: Sequence[Worker], path: str) -> Worke
 
 
 @pytest.mark.slow
-def test_huge_retry_after_pauses_only_that_worker_for_an_hour(scene: Scene) -> None:
+def test_huge_retry_after_pauses_its_worker_for_an_hour_and_others_for_five_minutes(scene: Scene) -> None:
     site = scene.site("--pages", "3")
     root = scene.root("--host-rate", "0", "--p2p", "off", "--allow-private", "on")
     worker_options = ("--slots", "4", "--allow-private", "on", "--p2p", "off")
@@ -131,11 +131,13 @@ def test_huge_retry_after_pauses_only_that_worker_for_an_hour(scene: Scene) -> N
     assert not [event for event in alice.process.events() if "malformed" in json.dumps(event)]
 
     later = root.api.submit([page(f"{site}/item/1")])
-    (refusal,) = _refusals(root, later["tasks"][0]["id"])
+    task = later["tasks"][0]["id"]
+    (refusal,) = _refusals(root, task)
     assert refusal["code"] == "cooling_off"
     assert 3_000 < refusal["retry_after_s"] <= 3_600
     scene.worker(root, *worker_options, name="bob")
-    assert root.api.wait_done(later["job"])["counts"] == {"completed": 1}
+    held = until(lambda: [one for one in _refusals(root, task) if one["code"] == "host_held"], "bob's refusal")
+    assert 0 < held[0]["retry_after_s"] <= 300
 
 
 def _refusals(root: Root, task: str) -> list[dict[str, Any]]:

@@ -50,14 +50,19 @@ def test_lowest_priority_task_does_not_starve(tmp_path: Path) -> None:
 
 
 @pytest.mark.exhaustive
-def test_liar_does_not_slow_honest_workers(tmp_path: Path) -> None:
+def test_false_block_reports_do_not_slow_honest_workers(tmp_path: Path) -> None:
     options = {"seconds": 400.0, "hosts": 2, "workers": 4}
     alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **options)
-    for eternal in (True, False):
-        with_liar = count_honest_completions(
-            new_database(tmp_path / f"{eternal}.sqlite"), liars=1, eternal=eternal, **options
-        )
-        assert with_liar >= 0.95 * alone
+    with_liar = count_honest_completions(new_database(tmp_path / "liar.sqlite"), liars=1, eternal=False, **options)
+    assert with_liar >= 0.95 * alone
+
+
+@pytest.mark.exhaustive
+def test_false_retry_after_costs_honest_workers_five_minutes(tmp_path: Path) -> None:
+    options = {"hosts": 2, "workers": 4}
+    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, seconds=400.0, **options)
+    with_liar = count_honest_completions(new_database(tmp_path / "liar.sqlite"), liars=1, seconds=700.0, **options)
+    assert with_liar >= 0.9 * alone
 
 
 @pytest.mark.exhaustive

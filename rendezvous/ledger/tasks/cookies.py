@@ -97,8 +97,12 @@ def prefetch_cookies(tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> 
 
 
 def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
-    """Add the job's request options and the cookies for the task's host to a granted task."""
+    """Add the job's request options, the cookies for the task's host and their User-Agent to a granted task."""
     request = request_of(tx, row.job, task.spec)
+    agent = _choose_agent(tx, task)
+    if request is not None and request.is_exchange:
+        # The requester keeps the cookies, but a worker uses the given User-Agent only with a jar.
+        task = msgspec.structs.replace(task, cookies=(), login_agent=agent)
     if request is not None and (request.is_exchange or not request.cookie_jar):
         # Older workers reject this field, and its default is not transmitted.
         return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
@@ -108,8 +112,18 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
     if request is not None and request.login is not None:  # the password never leaves the root
         state = jar.load_login()
         request = msgspec.structs.replace(request, login=Login(request.login.url, session=state.number))
-        task = msgspec.structs.replace(task, login_evidence=state.evidence, login_agent=state.agent)
-    return msgspec.structs.replace(task, request=request, cookies=jar.load() if tx.counter(COOKIE_WRITES) else ())
+        task = msgspec.structs.replace(task, login_evidence=state.evidence)
+        agent = state.agent
+    cookies = jar.load() if tx.counter(COOKIE_WRITES) else ()
+    return msgspec.structs.replace(task, request=request, cookies=cookies, login_agent=agent)
+
+
+def _choose_agent(tx: Transaction, task: TaskBody) -> str | None:
+    """Return the User-Agent for all of a job's workers. Some sites end a session if its User-Agent changes."""
+    if not task.urls:
+        return None
+    program = tx.settings.programs.find_owner(task.job)
+    return tx.settings.agent if program is None else program.agent
 
 
 def save_cookies(tx: Transaction, op: SaveCookies) -> CookiesSaved | Refusal:
@@ -117,6 +131,9 @@ def save_cookies(tx: Transaction, op: SaveCookies) -> CookiesSaved | Refusal:
     jar = open_jar(tx, op.worker, op.task, op.fence)
     if isinstance(jar, Refusal):
         return jar
+    request = request_of(tx, jar.job, {REQUEST_DIGEST_KEY: jar.digest}) if jar.digest else None
+    if request is not None and request.is_exchange:  # older workers report the cookies of an exchange too
+        return CookiesSaved(dropped=0)
     related = [cookie for cookie in op.cookies if _is_related(cookie.domain.lstrip("."), jar.host)]
     return CookiesSaved(dropped=jar.merge(related, protected=jar.load_login().cookies))
 

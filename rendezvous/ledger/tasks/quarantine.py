@@ -23,18 +23,17 @@ from rendezvous.policy.quarantine import (
     quarantine_s,
     record_block,
     share_left,
+    shared_wait_s,
     should_quarantine,
     start_quarantine,
 )
-from rendezvous.policy.rate_limit import SLOWDOWN_S, slow_down
+from rendezvous.policy.rate_limit import slow_down
 from swarm.model import Actor, Status, TaskId, Transition
 
 __all__ = ["Report", "handle_block_report", "record_accepted_result", "record_lost_lease", "requeue_held"]
 
 #: The actor name for automatic actions in the audit log.
 POLICY = "policy"
-#: An idle worker polls this often. For a shorter delay the host is put on hold, so that its reopening wakes the worker.
-_HEARTBEAT_S = 10.0
 
 WORKERS_ON_HOST = Sql("""
     SELECT count(DISTINCT tasks.worker) FROM tasks JOIN lanes ON lanes.n = tasks.lane
@@ -85,7 +84,7 @@ def requeue_held(
 
 
 def handle_block_report(tx: Transaction, report: Report) -> None:
-    """Start a cool-off or quarantine for the worker, and hold the host if another network confirms the block."""
+    """Start a cool-off or quarantine for the worker, and hold the host after a rate limit or a confirmed block."""
     if not report.row.requirements.rules.depends_on_site:
         return
     row, worker, host = report.row, report.worker, report.row.host
@@ -100,6 +99,8 @@ def handle_block_report(tx: Transaction, report: Report) -> None:
         now=tx.now,
         is_retry=report.is_retry,
     )
+    if report.retry_after_s is not None:
+        _obey_rate_limit(tx, report, record)
     rows = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
     others = [record_of(columns) for columns in rows if columns[0] != worker.n]
     until = confirmed_until(record, others, now=tx.now)
@@ -111,23 +112,19 @@ def handle_block_report(tx: Transaction, report: Report) -> None:
         _flag_egress(tx, worker, row, others)
     else:
         tx.rule_cache.save_record(worker.n, host, record)
-    is_new_rate_limit = report.retry_after_s is not None and not previous.is_held(row.granted_at or tx.now)
-    if is_new_rate_limit and (until is not None or _is_unanimous(tx, row)):
-        _slow_host(tx, report, wait_s=(record.held_until or tx.now) - tx.now)
 
 
-def _is_unanimous(tx: Transaction, row: TaskRow) -> bool:
-    """Check whether the host has recently limited every live worker that could run the task."""
-    workers = tx.workers(tx.fleet.eligible(row.requirements, now=tx.now))
-    records = (tx.rule_cache.record(worker.n, row.host) for worker in workers)
-    return all(record.is_held(tx.now - SLOWDOWN_S) or record.is_quarantined(tx.now) for record in records)
-
-
-def _slow_host(tx: Transaction, report: Report, *, wait_s: float) -> None:
-    bucket = slow_down(tx.hosts.host(report.row.host).bucket, wait_s=wait_s, now=tx.now)
-    if wait_s < _HEARTBEAT_S and tx.now + wait_s > (bucket.held_until or 0.0):
-        bucket = attrs.evolve(bucket, held_until=tx.now + wait_s, held_why=report.why)
-    tx.hosts.write({report.row.host: bucket})
+def _obey_rate_limit(tx: Transaction, report: Report, record: HostRecord) -> None:
+    """Hold a host for all workers, and lower its rate once for all the requests that were in flight."""
+    row, address = report.row, report.worker.ref.address
+    wait_s = shared_wait_s(record, is_trusted=address in tx.rule_cache.trusted, now=tx.now)
+    bucket = tx.hosts.host(row.host).bucket
+    held_until = bucket.held_until or 0.0
+    if held_until <= (row.granted_at or tx.now):
+        bucket = slow_down(bucket, wait_s=wait_s, now=tx.now)
+    if held_until < tx.now + wait_s:
+        bucket = attrs.evolve(bucket, held_until=tx.now + wait_s, held_why=f"{report.why}, says worker {address[:10]}")
+    tx.hosts.write({row.host: bucket})
 
 
 def clear_strikes(tx: Transaction, worker: WorkerRow, row: TaskRow) -> None:

@@ -184,6 +184,8 @@ async def test_blocked_and_quarantined_workers(tmp_path: Path) -> None:
         refusal = await scenario.refusal(alice, second)
         assert refusal["code"] == "cooling_off"
         assert 3_000 < refusal["retry_after_s"] <= 3_600
+        assert await scenario.code(bob, second) == "host_held"
+        await scenario.api.server.ledger.call(HoldHost(host=HOST, for_s=0.0, why=""))
         fence = await scenario.granted(bob, second)
         await scenario.admin("quarantine", worker=bob.address, host=HOST, why="it sends nonsense")
         late = await bob.post(f"/v1/tasks/{second}/fail", {"fence": fence, "reason": "timeout"})
@@ -200,9 +202,9 @@ async def test_network_with_several_quarantined_workers_is_flagged(
         monkeypatch.setattr(quarantine, "MAX_STRIKES", 1)
         alice, bob, dave = [await scenario.worker(name) for name in ("alice", "bob", "dave")]
         first, second, third = await scenario.tasks(3)
-        await scenario.blocked(alice, first)
+        await scenario.blocked(alice, first, None)
         assert await scenario.code(alice, third) == "quarantined"
-        await scenario.blocked(bob, second)
+        await scenario.blocked(bob, second, None)
         refusal = await scenario.refusal(dave, third)
         assert refusal["code"] == "egress_flagged"
         assert "127.0.0.0/24" in refusal["message"]

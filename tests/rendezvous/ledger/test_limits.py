@@ -39,11 +39,11 @@ def test_short_rate_limits_slow_a_site_down_and_lose_no_page(world: World) -> No
     assert requested_at[29] - requested_at[20] > requested_at[19] - requested_at[10] > 9
 
 
-def test_a_rate_limit_slows_the_host_only_once_every_worker_reports_it(world: World) -> None:
+def test_a_rate_limit_slows_the_host_once_for_all_requests_in_flight(world: World) -> None:
     world.submit(*(new_task() for _ in range(3)))
     (first,), burst = world.claim(ALICE), world.claim(BOB, 2)
     world.fail(ALICE, first, "blocked", retry_after_s=2.0)
-    assert world.value("SELECT share FROM hosts") is None
+    assert world.value("SELECT share FROM hosts") == 0.75
 
     for lease in burst:
         world.fail(BOB, lease, "blocked", retry_after_s=2.0)

@@ -100,41 +100,69 @@ def test_block_report_affects_only_that_worker_and_host(fleet: Fleet) -> None:
     task = fleet.world.submit(*(new_task() for _ in range(3)))[2]
     elsewhere = fleet.world.submit_one(host=OTHER)
     (lease,) = fleet.claim(ALICE)
-    fleet.fail(ALICE, lease, detail="HTTP 429", retry_after_s=300.0)
+    fleet.fail(ALICE, lease, detail="a challenge page")
     refusal = fleet.refusal(ALICE, task)
     assert refusal is not None
-    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.COOLING_OFF, 300.0)
-    assert "HTTP 429" in refusal.message
+    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.COOLING_OFF, 60.0)
+    assert "a challenge page" in refusal.message
     assert fleet.code(ALICE, elsewhere) is None
     assert fleet.code(BOB, task) is None
-    fleet.world.advance(301.0)
+    fleet.world.advance(61.0)
     assert fleet.code(ALICE, task) is None
 
 
-def test_huge_retry_after_delays_only_the_reporter(fleet: Fleet) -> None:
+@pytest.mark.parametrize("reason", ["blocked", "http_5xx"])
+def test_retry_after_holds_the_host_for_all_workers(fleet: Fleet, reason: str) -> None:
+    fleet.world.submit(new_task(), new_task())
+    elsewhere = fleet.world.submit_one(host=OTHER, priority=0)
+    (lease,) = fleet.claim(ALICE)
+    fleet.fail(ALICE, lease, reason=reason, detail="too many requests", retry_after_s=45.0)
+    assert [granted.task for granted in fleet.claim(ALICE, 3)] == [elsewhere]
+    fleet.world.advance(44.0)
+    assert [fleet.claim(worker) for worker in NETWORKS] == [[]] * len(NETWORKS)
+    refusal = fleet.refusal(BOB, lease.task)
+    assert refusal is not None
+    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.HOST_HELD, 1.0)
+    assert "too many requests" in refusal.message
+    assert ALICE.address[:10] in refusal.message
+    fleet.world.advance(1.0)
+    assert fleet.code(BOB, lease.task) is None
+
+
+def test_an_untrusted_worker_holds_the_others_for_at_most_five_minutes(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(21)))
     (lease,) = fleet.claim(ALICE)
     fleet.fail(ALICE, lease, retry_after_s=1e9)
     assert (fleet.world.task(lease.task).not_before or 0.0) - fleet.world.now <= 60.0, "the task's delay is normal"
-    assert len(fleet.claim(BOB, 19)) == 19
+    assert fleet.world.reader.openings(fleet.world.now)[0] == fleet.world.now + 300.0
+    fleet.world.advance(301.0)
+    assert fleet.code(BOB, tasks[20]) is None
     assert fleet.code(ALICE, tasks[20]) is RefusalCode.COOLING_OFF
-    assert fleet.world.reader.openings(fleet.world.now) == (None, 0)
-    fleet.world.advance(3_601.0)
+    fleet.world.advance(3_300.0)
     assert fleet.code(ALICE, tasks[20]) is None
 
 
-def test_host_is_held_when_another_network_confirms(fleet: Fleet) -> None:
+def test_a_trusted_worker_holds_the_others_for_up_to_an_hour(tmp_path: Path) -> None:
+    world = World(tmp_path / "trusting.sqlite", LedgerSettings(trusted_workers=frozenset({ALICE.address})))
+    world.submit(new_task(), new_task())
+    world.fail(ALICE, world.claim(ALICE)[0], "blocked", retry_after_s=1e9)
+    assert world.reader.openings(world.now)[0] == world.now + 3_600.0
+    world.close()
+
+
+def test_host_is_held_in_full_when_another_network_confirms(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(5)))
     leases = {worker: fleet.claim(worker)[0] for worker in (ALICE, CAROL, BOB)}
-    fleet.fail(ALICE, leases[ALICE], retry_after_s=500.0)
-    fleet.fail(CAROL, leases[CAROL], retry_after_s=500.0)
-    assert fleet.code(DAVE, tasks[4]) is None, "reports from one network do not confirm each other"
-    fleet.fail(BOB, leases[BOB], retry_after_s=200.0)
+    fleet.fail(ALICE, leases[ALICE], retry_after_s=900.0)
+    fleet.fail(CAROL, leases[CAROL], retry_after_s=900.0)
+    opens_at, _ = fleet.world.reader.openings(fleet.world.now)
+    assert opens_at == fleet.world.now + 300.0, "reports from one network do not confirm each other"
+    fleet.fail(BOB, leases[BOB], retry_after_s=600.0)
     refusal = fleet.refusal(DAVE, tasks[4])
     assert refusal is not None
-    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.HOST_HELD, 200.0)
+    assert (refusal.code, refusal.retry_after_s) == (RefusalCode.HOST_HELD, 600.0)
     assert "different networks" in refusal.message
-    fleet.world.advance(201.0)
+    fleet.world.advance(601.0)
     assert fleet.code(DAVE, tasks[4]) is None
 
 
