@@ -154,8 +154,9 @@ class ContentReader:
         Results that need joining are always downloaded, because other tasks' rows depend on them.
         """
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
-        wanted = (view for view in views if view.task not in known and view.reason not in DISCARDED)
-        cids = [view.result for view in wanted if view.result is not None]
+        wanted = {view.result: view.reason for view in views if view.task not in known and view.result is not None}
+        cids = [cid for cid, reason in wanted.items() if reason not in DISCARDED]
+        received = {**received, **self.fetch_blocks([cid for cid, reason in wanted.items() if reason in DISCARDED])}
         decode = cache(decode_manifest)
         blocks = self.fetch_results(cids, _list_records, received, decode=decode)
         read = partial(self.read_result, blocks=blocks, decode=decode, raw=raw)

@@ -59,6 +59,7 @@ class Result:
         raw_record: The record of a function call as it is stored, in the JSON or the binary encoding.
         report: The exception, causes and output of a failed call, in the format that ``Pool`` reads.
         worker: The address of the worker that sent ``report``.
+        discarded_losses: The ``losses`` of a page that was discarded, and that therefore has no ``manifest``.
     """
 
     task: TaskId
@@ -81,6 +82,7 @@ class Result:
     raw_record: bytes | None = attrs.field(default=None, repr=False)
     report: str | None = attrs.field(default=None, repr=False)
     worker: str | None = None
+    discarded_losses: dict[str, int] = attrs.field(factory=dict)
 
     @property
     def subject(self) -> str:
@@ -154,8 +156,10 @@ def result_of(
         report=view.report,
         worker=view.reporter,
     )
-    if view.result is None or view.reason in DISCARDED or content is None:
+    if view.result is None or content is None:
         return result()
+    if view.reason in DISCARDED:
+        return result(discarded_losses=_read_losses(view.result, content, decode))
     try:
         manifest = decode(content(view.result, MAX_MANIFEST_BYTES))
         if manifest.task != view.task:
@@ -173,6 +177,16 @@ def result_of(
         tuple(record for record in records if record.get("_reason") != SCHEMA_VIOLATION) if broken else tuple(records)
     )
     return result(manifest=manifest, records=valid, broken=broken, files=_list_screenshots(manifest))
+
+
+def _read_losses(cid: Cid, content: Callable[[Cid, int], bytes], decode: ManifestDecoder) -> dict[str, int]:
+    """Return the losses of a discarded result's only page. An archive does not have its manifest."""
+    try:
+        manifest = decode(content(cid, MAX_MANIFEST_BYTES))
+    except (PeerError, ApiError, ValueError) as exc:
+        raise_if_outage(exc)
+        return {}
+    return {code: count for outcome in manifest.outcomes for code, count in outcome.losses.items()}
 
 
 def _list_screenshots(manifest: Manifest) -> dict[str, Cid]:

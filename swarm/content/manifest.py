@@ -158,6 +158,8 @@ class UrlOutcome(Response, frozen=True):
     environment: EnvironmentReport | None = None
     #: It replaces ``output`` for a call with ``relays_output``.
     relayed: RelayedOutput | None = None
+    #: Whether an HTML document has its ``</html>``. None for any other response, and before 0.7.0.
+    has_closing_tag: bool | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

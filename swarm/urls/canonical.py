@@ -101,6 +101,18 @@ def canonical(url: str, *, keep_route: bool = False) -> str:
     return _check_length(text)
 
 
+def canonical_with_fragment(url: str) -> str:
+    """Return the canonical form of a URL that a user has listed for rendering. Scripts may read any fragment.
+
+    Raises:
+        MalformedInput: As for ``canonical``.
+    """
+    fragment = _escape(url.partition("#")[2].rstrip(" \t\r\n"), TO_ESCAPE_IN_QUERY)
+    if not fragment or fragment.startswith(("/", "!")):
+        return canonical(url, keep_route=True)
+    return _check_length(f"{canonical(url)}#{fragment}")
+
+
 def sort_parameters(url: str) -> str:
     """Order a URL's parameters by name. Those with the same name keep their order."""
     if "&" not in url:

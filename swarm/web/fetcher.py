@@ -219,6 +219,7 @@ class Fetcher:
         open_writer: Callable[[], BodyWriter] | None = None,
         keep_body: Callable[[bytes], bool] | None = None,
         purpose: str | None = None,
+        accept: str | None = None,
     ) -> Capture:
         """Fetch a URL and follow its redirects.
 
@@ -235,6 +236,7 @@ class Fetcher:
             open_writer: Returns the destination of a large body, which may then have the size of a file.
             keep_body: Given the start of a body that would be skipped, returns whether to read it after all.
             purpose: The intended use of the page. It does not apply to sitemaps.
+            accept: The ``Accept`` header, unless the options set one. The default is ``*/*``.
 
         Returns:
             The final response, whatever its status, unless it is a block.
@@ -255,7 +257,7 @@ class Fetcher:
         responses: list[ResponseHead] = []
         started_at = trio.current_time()
         next_url = canonical_or_refused(url)
-        builder = RequestBuilder(options, next_url, cookies, referrer=referrer, spelling=spelling)
+        builder = RequestBuilder(options, next_url, cookies, referrer=referrer, spelling=spelling, accept=accept)
         with trio.move_on_after(settings.timeout_s) as timeout:
             caps = _build_caps(settings, gate, timeout)
             if open_writer is not None:

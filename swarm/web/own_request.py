@@ -122,6 +122,7 @@ class RequestBuilder:
         cookies: The cookies set by sites, which override the job's.
         referrer: The page that links to the URL. Its origin is sent as the ``Referer``, unless the options set one.
         spelling: The first URL as it was written.
+        accept: The ``Accept`` header, unless the options set one.
     """
 
     def __init__(
@@ -132,7 +133,9 @@ class RequestBuilder:
         *,
         referrer: str | None = None,
         spelling: str | None = None,
+        accept: str | None = None,
     ) -> None:
+        self._accept = accept
         self._referrer = referrer and origin_of(canonical(referrer)) + "/"
         self._spelling = keep_spelling(url, spelling)
         self._options = options
@@ -148,6 +151,8 @@ class RequestBuilder:
             headers: Additional headers from the fetcher.
         """
         parts = self._apply_options(url, headers)
+        if self._accept and "accept" not in map(str.lower, parts.headers):
+            parts = attrs.evolve(parts, headers={"Accept": self._accept, **parts.headers})
         if self._referrer and "referer" not in map(str.lower, parts.headers):
             is_downgrade = self._referrer.startswith("https:") and url.startswith("http:")
             if not is_downgrade:

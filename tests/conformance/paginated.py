@@ -112,7 +112,7 @@ class Crawler:
     async def _run(
         self, grant: Granted, site: Site, request: RequestOptions | None, losses: Counter[str], *, is_old: bool
     ) -> list[int]:
-        async def fetch(url: str, options: RequestOptions | None = request) -> Capture:
+        async def fetch(url: str, options: RequestOptions | None = request, **_: object) -> Capture:
             form = options.body.decode() if options else ""
             return _build_capture(url, site(dict(parse_qsl(f"{url.partition('?')[2]}&{form}"))))
 

@@ -808,3 +808,40 @@ def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
         f"{root.url}/metrics", headers={"Authorization": f"Bearer {root.operator_key}"}, timeout=TEST_TIMEOUT_S
     ).text
     assert 'swarm_spot_checks_total{found="right"} 5' in metrics
+
+
+# ── pages behind something other than a link ──────────────────────────────────────────────────────────────────────
+
+
+@pytest.mark.parametrize(
+    "archive",
+    [
+        html('<script>window.location = "/old/";</script>'),
+        html("<table><tr onclick=\"location.href='/old/'\"><td>Old</table>"),
+        html('<meta http-equiv="refresh" content="5; url=/old/">One moment'),
+        Response(b"One moment", headers=(("Refresh", "5; url=/old/"),)),
+    ],
+    ids=["script", "onclick", "meta", "header"],
+)
+def test_scripts_and_slow_refreshes_are_followed(site, crawl, archive):
+    items = site.items("/p/{}", 12)
+    site.page("/", *items[:6], "/archive")
+    site.page("/old/", *items[6:])
+    site.pages["/archive"] = archive
+
+    run = crawl()
+
+    assert run.is_complete
+    assert run.passes_strict
+
+
+def test_the_targets_of_scripts_obey_the_scope_and_robots_txt(site, crawl):
+    site.pages["/robots.txt"] = Response(b"User-agent: *\nDisallow: /secret", content_type="text/plain")
+    buttons = "".join(f"<b onclick=\"location='{path}'\">x</b>" for path in ("/secret", "/excluded", "/logout"))
+    site.pages["/"] = html(buttons, *site.items("/p/{}", 3))
+
+    run = crawl(exclude=("/excluded",), request=RequestOptions(cookies={"member": "1"}))
+
+    assert run.is_complete
+    assert not run.report.gaps
+    assert not run.served.requests.keys() & {"/secret", "/excluded", "/logout"}

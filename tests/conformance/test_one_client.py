@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import time
 from collections import Counter
 
 import pytest
@@ -14,6 +15,7 @@ from swarm.crawler.outputs.saving import default_rows
 from swarm.crawling import start_crawl
 from swarm.wire import CrawlRules
 from tests.acceptance.test_runspider import finish, start
+from tests.acceptance.test_sites_wishes import page
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("one-client")]
 
@@ -99,3 +101,18 @@ def test_a_crawl_keeps_the_session_that_the_site_opens(root):
         assert crawl_titles(root, site) == Counter(BOOKS)
 
     check_identity(site)
+
+
+def test_all_workers_wait_as_the_site_asks(root):
+    times = []
+
+    def respond(request):
+        times.append(time.monotonic())
+        return reply(status=429, headers={"Retry-After": "2"}) if request.target == "/0" else reply(b"tea")
+
+    with open_site({f"/{number}": respond for number in range(4)}) as site:
+        root.api.wait_done(root.api.submit([page(f"{site.url}/0", max_attempts=1)])["job"])
+        job = root.api.submit([page(f"{site.url}/{number}") for number in range(1, 4)])["job"]
+        assert root.api.wait_done(job)["counts"] == {"completed": 3}
+
+    assert times[1] - times[0] >= 2

@@ -127,6 +127,22 @@ def test_purpose_applies_to_what_scripts_load(swarm):
 
 
 @pytest.mark.browser
+@pytest.mark.parametrize("mode", ["always", "auto"])
+def test_listed_urls_keep_their_fragments(swarm, site, mode):
+    site.pages["/"] = "<h1>Shop</h1><script>document.querySelector('h1').append(location.hash)</script>"
+    Path("urls.txt").write_text(f"{site.url}/#item=5\n{site.url}/#6\n")
+
+    swarm("submit", "urls.txt", f"{site.url}/#item=7", "--render", mode, "-e", "name=h1::text", "-o", "o.jsonl")
+
+    rows = map(json.loads, Path("o.jsonl").read_text().splitlines())
+    assert {row["_url"].removeprefix(site.url): row["name"] for row in rows} == {
+        "/#item=5": "Shop#item=5",
+        "/#6": "Shop#6",
+        "/#item=7": "Shop#item=7",
+    }
+
+
+@pytest.mark.browser
 def test_list_is_scrolled_and_its_hash_routes_are_detail_pages(swarm, site):
     site.pages["/"] = """<!doctype html><style>li { height: 900px }</style><body><script>
     const add = (n) => document.body.insertAdjacentHTML('beforeend', `<li><a href="#/item/${n}">${n}</a></li>`);

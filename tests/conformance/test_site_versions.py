@@ -5,6 +5,7 @@ import itertools
 import attrs
 import pytest
 
+from harness.kind_sites import Response
 from swarm.wire import RequestOptions
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
 
@@ -82,3 +83,18 @@ def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
     site.page("/", *site.pages)
 
     assert crawl().report.find("switched_version").count == 3
+
+
+@pytest.mark.parametrize("location", [None, "/", "/elsewhere"])
+def test_a_switch_is_reported_although_its_page_is_dropped(site, crawl, location):
+    fill_shop(site, '<a href="/?money=sek">kr</a>', lambda cookies: "money=sek" in cookies)
+    site.pages["/?money=sek"] = set_cookie(site.pages["/"], "money=sek")
+    if location:
+        site.page("/elsewhere")
+        site.pages["/?money=sek"] = Response(status=302, headers=(("Set-Cookie", "money=sek"), ("Location", location)))
+
+    run = crawl(exclude=("/elsewhere",))
+
+    assert run.report.find("out_of_scope" if location == "/elsewhere" else "duplicate").count == 1
+    finding = run.report.find("switched_version")
+    assert (finding.count, finding.example) == (1, f"{run.served.origin}/?money=sek")

@@ -19,7 +19,7 @@ from rendezvous.store.received import Received
 from swarm.content.steps import TEMPLATES
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.urls.canonical import canonical
+from swarm.urls.canonical import canonical, canonical_with_fragment
 from swarm.wire import NewTask, Submission
 
 __all__: list[str] = []
@@ -32,8 +32,12 @@ class PageFamily:
     """The steps for pages. See ``Family``."""
 
     def prepare_task(self, task: NewTask, job: JobId, /) -> StoredForm | Refusal:
+        is_rendered = bool(task.spec.get("render"))
         try:
-            urls = tuple(canonical(url, keep_route=bool(task.spec.get("render"))) for url in task.urls)
+            if is_rendered and task.kind != crawl.KIND:
+                urls = tuple(map(canonical_with_fragment, task.urls))
+            else:
+                urls = tuple(canonical(url, keep_route=is_rendered) for url in task.urls)
         except MalformedInput as exc:
             return Refusal(RefusalCode.BAD_URL, str(exc))
         hosts = sorted({url.split("/", 3)[2] for url in urls})  # a faster ``host_of`` for canonical URLs

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command
+from swarm.cli.base import Command, print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.job import job_options
 
@@ -72,5 +72,9 @@ def crawl(definition: JobDefinition) -> int:
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
     from swarm.cli.crawling.crawl_run import run_crawl
+    from swarm.urls.canonical import route_of
 
+    for url in definition.urls:
+        if "=" in url.partition("#")[2] and not route_of(url):
+            print_warning(f"a crawl ignores the fragment of {url}; to keep it, use swarm submit --render auto")
     return run_crawl(definition)

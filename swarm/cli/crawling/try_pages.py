@@ -134,6 +134,7 @@ async def _try_all(
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
     from swarm.crawler.executors.direct import open_direct_site
+    from swarm.crawler.executors.each_url import choose_accept
     from swarm.crawler.parsing.parser import open_parser
 
     rows: list[dict[str, Any]] = []
@@ -150,6 +151,7 @@ async def _try_all(
             warn=print_warning,
             gate=gate,
             purpose=spec.get("purpose"),
+            accept=choose_accept(spec.get("extract", {}), spec.get("each")),
         )
         try:
             fetch, renderer = await stack.enter_async_context(site)

@@ -22,7 +22,7 @@ from swarm.cli.flags import add_flags
 from swarm.crawler.outputs.columns import free_names
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.storage.scratch import ScratchDatabase, translate_scratch_errors
-from swarm.urls.canonical import canonical, route_of
+from swarm.urls.canonical import canonical, canonical_with_fragment, route_of
 
 if TYPE_CHECKING:
     import sqlite3
@@ -56,7 +56,7 @@ class InputOptions:
         reserved_names: Names that result fields already use. Columns with these names are renamed.
         max_columns_bytes: The size limit for one URL's extra columns, as JSON.
         sheet: The workbook sheet, or None for the first visible one that is not empty.
-        keep_routes: Treat hash routes as separate URLs.
+        keep_routes: Treat hash routes and other fragments as separate URLs.
     """
 
     url_column: str | None = None
@@ -157,7 +157,7 @@ def is_file(source: str) -> bool:
 
 def _read_argument(source: str, options: InputOptions, urls: Urls) -> Iterator[tuple[str, str]]:
     try:
-        yield canonical(source, keep_route=options.keep_routes), ""
+        yield canonical_with_fragment(source) if options.keep_routes else canonical(source), ""
         if not options.keep_routes and route_of(source):
             print_warning(f"ignored the #/ route of {source}; to open it, use --render auto")
     except MalformedInput as exc:
@@ -192,7 +192,7 @@ def _read_source(source: str, options: InputOptions, errors: _LineErrors, urls: 
                     notes.count("URLs without their #/ route, which needs --render auto", entry.line, entry.url)
                 urls.listed += 1
                 cells = {names[name]: cell for name, cell in entry.columns.items() if name in names}
-                url = entry.url + entry.route if options.keep_routes else entry.url
+                url = entry.url + entry.fragment if options.keep_routes else entry.url
                 yield url, orjson.dumps(cells).decode() if cells else ""
     if (urls.listed, errors.count) == before:
         raise ConfigurationError(f"{source_name} contains no URLs")

@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarm.crawler.executors.direct import Fetch, RateGate, open_direct_site
-from swarm.crawler.executors.each_url import check_status
+from swarm.crawler.executors.each_url import check_status, choose_accept
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.render import RenderSpec, read_page
 from swarm.crawler.jobs.definition import JobDefinition
@@ -60,7 +60,14 @@ async def open_site(
     # Without selectors, there is no way to tell whether a page needs its scripts.
     spec = RenderSpec.of(job.spec | {"render": job.spec.get("render") and "always", "screenshot": False})
     site = open_direct_site(
-        settings, request, parser, renders=bool(spec.render), first_url=urls[0], gate=gate, purpose=job.purpose
+        settings,
+        request,
+        parser,
+        renders=bool(spec.render),
+        first_url=urls[0],
+        gate=gate,
+        purpose=job.purpose,
+        accept=choose_accept(job.spec.get("extract", {}), job.each),
     )
     async with site as (get, renderer):
         if not spec.render:  # a single rendered page may need more requests

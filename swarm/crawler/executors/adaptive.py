@@ -19,7 +19,6 @@ from swarm.crawler.extract import analyses
 from swarm.crawler.extract.render_policy import Action, Comparison, Group, choose_action, generalize_url, list_doubts
 from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.model import Reason
-from swarm.urls.canonical import route_of
 from swarm.web.capture import Capture, TaskFailed
 
 __all__: list[str] = []
@@ -73,7 +72,7 @@ class AdaptivePolicy:
         Raises:
             TaskFailed: The page could not be parsed, or it may need a browser and could not be rendered.
         """
-        if route_of(response.url):
+        if "#" in response.url:
             page = await render()
             return page, await parse(page), ()
         (signs,) = await parser.run(analyses.read_signs, [response])

@@ -18,7 +18,7 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
-from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, store_page
+from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.pagination import announces_more, read_headers
@@ -32,6 +32,7 @@ from swarm.crawler.extract.fields import JSON, source_of
 from swarm.crawler.extract.page_data import starts_as_pdf
 from swarm.crawler.extract.pdf import NO_PDF, describe_missing_extra, has_pdf, is_pdf_type, wants_pdf
 from swarm.crawler.extract.required import describe_missing
+from swarm.crawler.extract.script_links import parse_refresh
 from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.links.scope import clean_url, matches
 from swarm.crawler.links.skips import Skip
@@ -111,6 +112,7 @@ class Crawl:
         previous = _read_previous(task, spec)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
+        tools = prepare_accept(tools, spec.selectors, spec.each)
         if spec.is_step:
             page_tools = prepare_fetch(task, spec, prepare_link(spec.step, tools))
         else:
@@ -221,6 +223,7 @@ async def _parse_and_store(
     page, parsed = await _parse_page(capture, task, spec, tools, parser)
     tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
+    outlinks = _add_header_link(outlinks, page, has_session=task.request is not None)
     return await _store_parsed(page, parsed, outlinks, spec, tools)
 
 
@@ -267,8 +270,8 @@ async def _parse_page(
 
 
 async def _collect_links(page: Capture, parsed: Parsed, spec: CrawlSpec, tools: Tools, parser: Parser) -> Outlinks:
-    """Return the links in a page and its headers. A start page also reports the site's sitemaps."""
-    outlinks = _add_next_page(msgspec.json.decode(parsed.links, type=Outlinks), page)
+    """Return the links in a page. A start page also reports the site's sitemaps."""
+    outlinks = msgspec.json.decode(parsed.links, type=Outlinks)
     if spec.click:  # the browser reports how the clicks ended
         problems = {url: skip for url, skip in outlinks.problems.items() if skip != Skip.UNPRESSED_BUTTON}
         outlinks = msgspec.structs.replace(outlinks, problems=problems)
@@ -308,9 +311,14 @@ def _has_unread_pages(page: Capture, outlinks: Outlinks, spec: CrawlSpec) -> boo
     return _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth, each=counted)
 
 
-def _add_next_page(outlinks: Outlinks, capture: Capture) -> Outlinks:
-    """Add the next page of a JSON API, from the ``Link`` header."""
-    if not _is_json(capture) or not (url := read_link_header(read_headers(capture).get("link", "")).get("next")):
+def _add_header_link(outlinks: Outlinks, capture: Capture, *, has_session: bool) -> Outlinks:
+    """Add the next page of a JSON API, from the ``Link`` header, or the target of another page's ``Refresh``."""
+    headers = read_headers(capture)
+    if _is_json(capture):
+        url = read_link_header(headers.get("link", "")).get("next")
+    else:
+        url = parse_refresh(headers.get("refresh", ""), has_session=has_session)
+    if not url:
         return outlinks
     links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [url]))
     return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))

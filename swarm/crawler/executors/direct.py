@@ -61,6 +61,7 @@ async def open_direct_site(
     warn: Callable[[str], object] = lambda _: None,
     gate: Gate | None = None,
     purpose: str | None = None,
+    accept: str | None = None,
 ) -> AsyncIterator[tuple[Fetch, Renderer | None]]:
     """Log in if necessary, and yield a fetch function and a renderer that share their cookies and their gate.
 
@@ -82,7 +83,7 @@ async def open_direct_site(
     if renders and cookies is None:
         cookies = Cookies()  # a page's scripts need the cookies that the page sets
     async with open_direct_fetcher(settings, role="try") as fetcher:
-        fetch = partial(fetcher.get, options=request, cookies=cookies, gate=gate, purpose=purpose)
+        fetch = partial(fetcher.get, options=request, cookies=cookies, gate=gate, purpose=purpose, accept=accept)
         if not renders:
             yield fetch, None
             return

@@ -6,10 +6,13 @@ URLs share a host, so after a block the remaining ones are skipped.
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
+from functools import partial
 from typing import Final
 
+import attrs
 import orjson
 from msgspec.structs import replace
 
@@ -18,6 +21,7 @@ from swarm.content.losses import LossCode
 from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.crawler.executors.render import RenderedCapture, RenderSpec
 from swarm.crawler.extract.claims import MAX_HINT_BYTES, read_partial_error
+from swarm.crawler.extract.fields import JSON, REGEX, source_of
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS, clean
 from swarm.model import PURPOSES, Reason
@@ -27,6 +31,12 @@ from swarm.wire import TaskBody
 
 #: Failure reason: the status is not an HTTP error, but is not in ``ok_status`` either.
 UNEXPECTED_STATUS: Final = "unexpected_status"
+#: What browsers and Scrapy send. Some sites refuse a request that does not name HTML.
+ACCEPT_HTML: Final = "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"
+_START_TAG: Final = re.compile(rb"<html[\s>]", re.IGNORECASE)
+_END_TAG: Final = re.compile(rb"</html\s*>", re.IGNORECASE)
+#: The tags are usually this close to the ends of a document.
+_EDGE_BYTES: Final = 4096
 
 
 ResponseHandler = Callable[[Capture], Awaitable[UrlOutcome]]
@@ -41,6 +51,22 @@ class PageSpec(RenderSpec, frozen=True, kw_only=True):
         super().__post_init__()
         if self.purpose not in (None, *PURPOSES):
             raise ValueError(f"purpose must be one of {', '.join(PURPOSES)}")
+
+
+def choose_accept(fields: Mapping[str, str], each: str | None) -> str | None:
+    """Return the ``Accept`` header for a job's fields, or None to accept anything. Some APIs also serve HTML."""
+    texts = [text for text in (each, *fields.values()) if text]
+    if any(source_of(text) == JSON for text in texts) or all(text.lstrip().startswith(f"{REGEX}:") for text in texts):
+        return None
+    return ACCEPT_HTML
+
+
+def prepare_accept(tools: Tools, fields: Mapping[str, str], each: str | None) -> Tools:
+    """Return tools that ask for HTML if the fields read it."""
+    if tools.download is None or (accept := choose_accept(fields, each)) is None:
+        return tools
+    fetch = partial(tools.download, accept=accept)
+    return attrs.evolve(tools, fetch=fetch, refetch=fetch, download=fetch)
 
 
 async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Execution:
@@ -139,7 +165,15 @@ async def store_page(page: Capture, tools: Tools, extracted: Mapping[str, bytes]
         )
     if "records" in extracted and (error := _read_partial_error(page.body)):
         fields["partial_error"] = clean(error)
-    return outcome_of(page, **refs, **fields)
+    return outcome_of(page, **refs, **fields, has_closing_tag=has_closing_tag(page))
+
+
+def has_closing_tag(capture: Capture) -> bool | None:
+    """Return whether an HTML document has its closing tag, or None for a fragment or a rendered page."""
+    body = capture.body
+    if isinstance(capture, RenderedCapture) or not _START_TAG.search(body[:_EDGE_BYTES]):
+        return None
+    return bool(_END_TAG.search(body[-_EDGE_BYTES:]) or _END_TAG.search(body))
 
 
 def _read_partial_error(body: bytes) -> str:

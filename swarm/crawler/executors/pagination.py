@@ -19,9 +19,9 @@ from swarm.content.losses import LossCode, LossLog
 from swarm.content.outlinks import Outlinks
 from swarm.content.steps import MAX_KEYS, MAX_SAMPLE_ROWS, Progress, Sample, Step, read_increment, resolve_link
 from swarm.crawler.executors.counting import count_items, is_estimate, is_surely_misaligned, skips_rows
+from swarm.crawler.executors.each_url import has_closing_tag
 from swarm.crawler.executors.end_probe import EndCheck, EndProbe
 from swarm.crawler.executors.next_request import BAD_NEXT, build_next_step, is_cursor
-from swarm.crawler.executors.render import RenderedCapture
 from swarm.crawler.extract.claims import (
     MAX_HINT_BYTES,
     MAX_NOTICE_CHARS,
@@ -210,7 +210,7 @@ class Pagination:
 
     def _check_closing_tag(self, capture: Capture, claims: Claims, *, has_rows: bool) -> bool | None:
         """Return whether a document has its closing tag. Raise ``TaskFailed`` if only the previous one has it."""
-        is_closed = None if claims.is_json else _has_closing_tag(capture)
+        is_closed = None if claims.is_json else has_closing_tag(capture)
         may_be_end = not has_rows and (self.may_be_past_end or self.before.looks_finished or says_empty(claims.notice))
         if self.before.is_closed and is_closed is False and not may_be_end:
             detail = f"{capture.final_url[:200]} is cut off: it lacks the </html> that the previous page has"
@@ -502,13 +502,6 @@ def _add_empty_page(before: Progress, claims: Claims) -> Progress:
 def _is_endless(progress: Progress, url: str, following: str) -> bool:
     """Return whether a site numbers ever more empty pages. A cursor or a calendar may have rows after any gap."""
     return progress.empty_pages >= _MAX_EMPTY_PAGES and not progress.is_short and counts_up(url, following)
-
-
-def _has_closing_tag(capture: Capture) -> bool | None:
-    """Return whether an HTML document has its closing tag, or None for a fragment or a rendered page."""
-    if isinstance(capture, RenderedCapture) or not re.search(rb"(?i)<html[\s>]", capture.body[:4096]):
-        return None
-    return bool(re.search(rb"(?i)</html\s*>", capture.body))
 
 
 def _repeats_last_row(page: Sample, previous: Sample) -> bool:

@@ -13,7 +13,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
+from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.render import read_page
@@ -92,6 +92,7 @@ class Scrape:
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
         """Fetch the task's URLs and store their bodies and records."""
         spec = self.read(task.spec)
+        tools = prepare_accept(tools, spec.extract, spec.each)
         async with ensure_parser(tools.parser) as parser:
             await parser.warm_up()
             parse = partial(parser.extract, selectors=spec.extract, each=spec.each, schema=spec.schema)

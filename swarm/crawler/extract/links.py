@@ -24,6 +24,7 @@ from swarm.crawler.extract.fingerprint import fingerprint
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.load_more import MIN_ROWS, find_button
 from swarm.crawler.extract.page_data import encode_query
+from swarm.crawler.extract.script_links import list_targets
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.crawler.links.scope import strip_visitor_parameters
 from swarm.crawler.links.skips import Skip
@@ -109,7 +110,9 @@ def extract_links(
     noindex = bool(directives & {"noindex", "none"})
     name = canonical(url, keep_route=keep_routes)
     nofollow = bool(directives & {"nofollow", "none"})
-    references = [] if is_sitemap else [*_html_references(page, functools.cache(encoding), nofollow, finds_actions)]
+    references = (
+        [] if is_sitemap else [*_html_references(page, text, functools.cache(encoding), nofollow, finds_actions)]
+    )
     if keep_routes:
         references = _drop_heading_ids(references, page, url=name)
     is_list = records.count(b"\n") >= MIN_ROWS and not is_sitemap
@@ -217,7 +220,7 @@ def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | 
 
 
 def _html_references(
-    page: HtmlPage, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
+    page: HtmlPage, text: str, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
 ) -> Iterator[_Reference]:
     for node in page.elements(_LINKS):
         attributes = node.attributes
@@ -225,18 +228,24 @@ def _html_references(
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
         if node.tag == "link" and not (is_feed or "hreflang" in attributes or "next" in rel or "prev" in rel):
             continue
-        href = attributes.get("href") or attributes.get("src") or attributes.get("data") or ""
-        if "#" in href or "?" in href:
-            # Links to the sections of one page are then equal, and are resolved only once.
-            target, mark, fragment = href.partition("#")
-            route = fragment if fragment.startswith(("/", "!")) else ""
-            href = encode_query(target, encoding) + mark + route if target or route else ""
+        href = _normalize(attributes.get("href") or attributes.get("src") or attributes.get("data") or "", encoding)
         is_action = finds_actions and (is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes))
         is_nofollow = nofollow or "nofollow" in rel
         is_translation = "hreflang" in attributes and "?" in href
         yield _Reference(
             href, is_nofollow=is_nofollow, is_feed=is_feed, is_action=is_action, is_translation=is_translation
         )
+    for target in list_targets(page, text, has_session=finds_actions):
+        yield _Reference(_normalize(target, encoding), is_nofollow=nofollow)
+
+
+def _normalize(href: str, encoding: Callable[[], str]) -> str:
+    """Encode a reference's query, and drop its anchor, so that links to the sections of a page are resolved once."""
+    if "#" not in href and "?" not in href:
+        return href
+    target, mark, fragment = href.partition("#")
+    route = fragment if fragment.startswith(("/", "!")) else ""
+    return encode_query(target, encoding) + mark + route if target or route else ""
 
 
 def _text_references(text: str, is_truncated: bool) -> Iterator[_Reference]:

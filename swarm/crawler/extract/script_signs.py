@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from swarm.crawler.extract.hints import MIN_TEXT_CHARS, ScriptSigns, is_placeholder
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.links import extract_links
+from swarm.crawler.extract.script_links import SCRIPT_TYPE
 from swarm.crawler.extract.visible_text import remove_hidden
 from swarm.urls.canonical import host_of
 
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
 
 __all__: list[str] = []
 
-_SCRIPT_TYPE: Final = re.compile(r"|module|.*(?:script|babel).*", re.IGNORECASE)
 _CREATES_LINKS: Final = re.compile(r"<a\s|createElement\(.a.\)")
 _LOADS_DATA: Final = re.compile(r"\b(?:fetch\(|XMLHttpRequest|\$\.(?:ajax|get|post)|axios\b)")
 _EDITS_PAGE: Final = re.compile(r"\b(?:inner(?:HTML|Text)|textContent|insertAdjacent|append)|\.(?:html|text)\([^)]")
@@ -60,7 +60,7 @@ def read_signs(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> list[Scr
 
 def find_signs(page: HtmlPage) -> ScriptSigns:
     """Look for scripts, and for the gaps that they would fill."""
-    scripts = [node for node in page.elements("script") if _SCRIPT_TYPE.fullmatch(node.attributes.get("type") or "")]
+    scripts = [node for node in page.elements("script") if SCRIPT_TYPE.fullmatch(node.attributes.get("type") or "")]
     handlers = [node.attributes["onload"] or "" for node in page.elements("body[onload]")]
     if not (scripts or handlers) or not (bodies := page.elements("body")):
         return ScriptSigns(has_scripts=bool(scripts))

@@ -26,7 +26,7 @@ from swarm.crawler.inputs.tables import (
     is_url_name,
 )
 from swarm.errors import MalformedInput
-from swarm.urls.canonical import canonical, with_scheme
+from swarm.urls.canonical import canonical_with_fragment, route_of, with_scheme
 
 __all__ = [
     "NO_SCHEME",
@@ -105,6 +105,8 @@ class ListedUrl:
     assumed: Assumption | None = None
     #: The hash route, such as ``#/guide``, which is not part of ``url``.
     route: str = ""
+    #: The hash route or any other fragment, such as ``#item=5``.
+    fragment: str = attrs.field(default="", eq=False)
 
 
 @attrs.frozen(kw_only=True)
@@ -279,8 +281,11 @@ def _build_entry(
     url: str, text: str, line: int, columns: dict[str, str], assumed: Assumption | None = None
 ) -> ListedUrl | InvalidLine:
     try:
-        document, mark, route = canonical(url, keep_route=True).partition("#")
-        return ListedUrl(line=line, url=document, columns=columns, assumed=assumed, route=mark + route)
+        document, mark, rest = canonical_with_fragment(url).partition("#")
+        fragment = mark + rest
+        return ListedUrl(
+            line=line, url=document, columns=columns, assumed=assumed, route=route_of(fragment), fragment=fragment
+        )
     except MalformedInput as exc:
         return InvalidLine(line=line, text=text, why=str(exc))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from functools import cached_property
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from swarm._compat.stored_text import read_error_reasons
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
+from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.crawler.extract.page_hints import PageHints
@@ -51,6 +52,8 @@ MAX_JUDGED_TASKS: Final = 20_000
 _FEW_PAGES: Final = 5
 #: The version of the workers that do not look for the evidence of a login.
 _UNWATCHED_VERSION: Final = "0.1.0"
+#: The losses that concern only a page's own rows.
+_ROW_LOSSES: Final = FIELD_LOSSES | {LossCode.GUEST_PAGE}
 
 
 @attrs.define
@@ -125,6 +128,8 @@ class ReportBuilder:
             totals.has_opt_outs |= result.reason == Reason.OPTED_OUT
         elif result.reason in DISCARDED:
             self.count(catalog.DUPLICATES if result.reason == DUPLICATE else catalog.OUT_OF_SCOPE, url)
+            # Its request may have affected other pages, as a cookie does.
+            self._add_losses(url, result.discarded_losses, ignored=_ROW_LOSSES)
         elif result.manifest is None:
             totals.is_resumed = True
             totals.pages += 1
@@ -163,7 +168,7 @@ class ReportBuilder:
         self._totals.pages_with_rows += bool(result.records) or any(page.record_count is None for page in pages)
         for page in pages:
             self._add_page(page)
-            self._add_losses(page)
+            self._add_losses(page.url, page.losses, ignored={LossCode.GUEST_PAGE} if page.record_count == 0 else ())
             self.samples.add(result, page)
             self.navigation.add(page)
         rows = (*map(describe_rendering, pages), *result.records)
@@ -185,11 +190,10 @@ class ReportBuilder:
         elif page.body is None and page.change != "gone" and (page.status or 0) < HTTPStatus.BAD_REQUEST:
             self.count(catalog.NOT_DOWNLOADED, page.url)
 
-    def _add_losses(self, page: UrlOutcome) -> None:
-        for code, count in page.losses.items():
-            kind = catalog.LOSSES.get(code)
-            if kind is not None and (kind is not catalog.GUEST_PAGES or page.record_count != 0):
-                self.count(kind, page.url, count)
+    def _add_losses(self, url: str, losses: Mapping[str, int], *, ignored: Container[str]) -> None:
+        for code, count in losses.items():
+            if code in catalog.LOSSES and code not in ignored:
+                self.count(catalog.LOSSES[code], url, count)
 
     def _add_rows(self, result: Result) -> None:
         for row in result.broken:

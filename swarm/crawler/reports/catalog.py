@@ -117,6 +117,11 @@ BARE_PAGES: Final = _doubt(
     "{count} may be notices: similar URLs are much larger and have their own rows",
     "open the example; if it has data, run the job again with a lower `--rate`",
 )
+UNCLOSED_PAGES: Final = _doubt(
+    "unclosed_pages",
+    "{count} may be cut off: the connection closed before the </html> that other pages have",
+    "run the job again",
+)
 MISSED_ITEMS: Final = _doubt(
     "missed_items",
     "{count} had no row, unlike other pages with the same template",

@@ -94,6 +94,8 @@ class PageFailure(NamedTuple):
         """The template of the remedy, or an empty string."""
         if self.reason == Reason.ADDRESS_REFUSED and self.is_unresolved:
             return "if the name is right and the proxy is safe, use `--allow-unresolved on`"
+        if self.status == HTTPStatus.NOT_ACCEPTABLE:
+            return "name a content type that the site serves, such as `--header Accept:text/html`"
         return ADVICE.get(Reason.FORBIDDEN if self.needs_login else self.reason, "")
 
     def build_job_remedy(self, job: str, default: str = "") -> Remedy:

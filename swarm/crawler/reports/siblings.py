@@ -39,13 +39,18 @@ MAX_VARYING_BYTES: Final = 16
 MAX_SAMPLED_PAGES: Final = 40
 MAX_SAMPLE_BYTES: Final = 512 * 1024
 _NUMBER: Final = re.compile(r"\d")
+#: With one of these headers, a worker notices that a response is cut off.
+_FRAMING: Final = re.compile(
+    r"^(?:content-length:|transfer-encoding:|content-encoding: *gzip)", re.IGNORECASE | re.MULTILINE
+)
 
 #: ``body`` identifies the response, and ``source`` is the task that has it. A duplicate has only its source at first.
 #: One that redirects permanently is an alias, and never gets a body. ``content`` identifies the rows, and only HTML has
 #: a ``size``. Pages have the same ``response`` if they have the same body, or are the bare pages of one pattern.
+#: ``is_whole`` is null unless the end of a document shows it.
 _TABLES: Final = (
     """page (task, url, pattern, name, time, rows, body, size, content, source, is_alias, response, is_bare,
-        PRIMARY KEY (task, url))""",
+        is_whole, PRIMARY KEY (task, url))""",
     "repeated (response PRIMARY KEY, pages)",
     "template (pattern PRIMARY KEY, smallest, size)",
     "pattern (pattern PRIMARY KEY, pages, originals, with_rows, rows, own, repeats, has_names)",
@@ -112,6 +117,11 @@ _ODD_PAGES: Final = f"""
     WHERE body IS NOT NULL AND (is_bare OR (page.rows = 0 AND own > {FEW_PAGES} AND 2 * with_rows > originals))
     GROUP BY response HAVING count(*) > 1 OR max(page.rows) = 0 ORDER BY min(url)
 """  # noqa: S608 -- a constant
+#: Some sites never close their documents, so a page is compared with the others of its host.
+_UNCLOSED_PAGES: Final = """
+    SELECT count(*), min(url) FROM page WHERE NOT is_whole AND substr(pattern, 1, instr(pattern, '/')) IN (
+        SELECT substr(pattern, 1, instr(pattern, '/')) FROM page WHERE is_whole)
+"""
 #: The pages of every pattern take turns, with and without rows. Patterns that have both come first.
 _SAMPLE: Final = f"""
     SELECT url, pattern, body, rows > 0, similar FROM (
@@ -171,7 +181,8 @@ class SiblingIndex:
     def _add_page(self, result: Result, page: UrlOutcome, body: ContentRef) -> None:
         rows = 1 if page.record_count is None else page.record_count  # without fields, the page is the row
         size = body.size_bytes if "html" in page.headers.get("content-type", "html") else None
-        self._insert(result, page.url, rows=rows, body=body.cid, size=size, content=(page.records or body).cid)
+        content = (page.records or body).cid
+        self._insert(result, page.url, rows=rows, body=body.cid, size=size, content=content, is_whole=_is_whole(page))
 
     def _insert(
         self,
@@ -184,6 +195,7 @@ class SiblingIndex:
         content: str | None = None,
         source: str | None = None,
         is_alias: bool = False,
+        is_whole: bool | None = None,
     ) -> None:
         if url.count("/") >= len("///"):  # a plugin may report anything
             self._is_counted = False
@@ -191,7 +203,7 @@ class SiblingIndex:
             place = (result.task, url, sibling_pattern(url), name, result.finished_at)
             values = (rows, body, size, content, source or result.task, is_alias, body)
             self._database.execute(
-                "REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, NULL)", *place, *values
+                "REPLACE INTO page VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, NULL, ?)", *place, *values, is_whole
             )
 
     def count(self) -> None:
@@ -273,7 +285,7 @@ class SiblingIndex:
         return rows > FEW_PAGES and rows >= MAX_MISSING_SHARE * (rows + self.total.rows)
 
     def list_findings(self) -> Iterator[JobFinding]:
-        """Yield the findings on pages that may have been replaced by a notice with status 200."""
+        """Yield the findings on pages that may have been cut off, or replaced by a notice with status 200."""
         notices = set()
         count = checksum = 0
         example = ""
@@ -288,6 +300,9 @@ class SiblingIndex:
         if count:
             yield replace(catalog.REPLACED_PAGES.create(count, example), checksum=checksum)
         yield from self._list_odd_pages(notices)
+        count, example = self._database.execute(_UNCLOSED_PAGES)
+        if count:
+            yield catalog.UNCLOSED_PAGES.create(count, example)
 
     def _list_odd_pages(self, notices: set[str]) -> Iterator[JobFinding]:
         """Yield the findings on pages that are too few to prove a loss. An item may be sold out or discontinued."""
@@ -308,6 +323,13 @@ class SiblingIndex:
             return True
         sql = f"SELECT count(*) FROM page WHERE {_PATTERNS} AND time BETWEEN ?2 AND ?3"  # noqa: S608
         return first is not None and pages >= SUDDEN_SHARE * self._database.execute(sql, response, first, last)[0]
+
+
+def _is_whole(page: UrlOutcome) -> bool | None:
+    """Return whether a document has its closing tag, or None if the lack of it is no sign of a cut."""
+    if page.has_closing_tag is False and (not page.answers or _FRAMING.search(page.answers[-1].head)):
+        return None
+    return page.has_closing_tag
 
 
 def has_number(url: str) -> bool:
