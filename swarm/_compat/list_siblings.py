@@ -7,8 +7,8 @@ from bisect import bisect_left
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
-from swarm.crawler.extract.auto.lists.candidates import compare_shapes, find_model, is_extended
+from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout, compare_shapes
+from swarm.crawler.extract.auto.lists.candidates import find_model, is_extended
 from swarm.crawler.extract.learning.paths import _STATE
 
 #: The share of their kinds of elements that such an element and a record have in common.

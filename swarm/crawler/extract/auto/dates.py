@@ -39,6 +39,17 @@ _PATTERNS: Final = tuple(
 )
 #: Languages that write the day before the month. Plain "en" is no evidence, nor is "en-US", the default of most themes.
 _DAY_FIRST: Final = re.compile(r"(?:cs|da|de|el|es|fi|fr|id|it|nb|nl|no|pl|pt|ro|ru|tr|uk|en-(?:au|gb|ie|in|nz))\b")
+_NUMBER: Final = re.compile(r"\d+")
+#: Shorter words, such as "de" and "th", only join the parts of a date.
+_WORD: Final = re.compile(r"[^\W\d]{3,}(?:-feira)?")
+
+
+def is_day(text: str) -> bool:
+    """Return whether a text only names a day, as "Tuesday, 10 March" does. It need not be a complete date."""
+    if not 0 < len(_NUMBER.findall(text)) <= 3 or len(_WORD.findall(text)) > 2:
+        return False
+    # Any leap year completes the date, and any language that decides the order of day and month will do.
+    return any(find_dates(f"{text} 2000", "de"))
 
 
 def find_dates(text: str, language: str = "") -> Iterator[tuple[str, int]]:

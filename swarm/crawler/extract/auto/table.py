@@ -15,6 +15,7 @@ from typing import Any, Final, NamedTuple
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.aria_grids import GRID, RowElements, is_column_header, list_grid_rows, read_index
+from swarm.crawler.extract.auto.dates import is_day
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS
 from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.errors import ExtractionError
@@ -403,14 +404,22 @@ def _is_full_width(row: _Row, starts: list[int]) -> bool:
     return len(row.cells) == 1 and len(starts) > 1 and row.cells[0].end > starts[-1]
 
 
+def _find_day_rows(body: list[_Row]) -> set[int]:
+    """Return the ``mem_id`` of the rows that only name a day, unless the first column of the data has days too."""
+    days = {row.element.mem_id for row in body if not any(row.texts[1:]) and is_day(row.texts[0])}
+    names = [row.texts[0] for row in body if any(row.texts[1:])] if days else []
+    return days if names and not any(map(is_day, names)) else set()
+
+
 def _assign_sections(body: list[_Row], starts: list[int]) -> Iterator[tuple[_Row, str | None]]:
     """Yield each data row with its section. A heading that no row follows is a row itself, so it is not lost."""
     section = None
     headings: list[_Row] = []
+    days = _find_day_rows(body)
     for row in body:
         first = row.cells[0]
         is_heading = first.element.tag == "th" or len(first.text) <= MAX_HEADING_CHARACTERS
-        if is_heading and _is_full_width(row, starts) and row.group != "tfoot":
+        if is_heading and (_is_full_width(row, starts) or row.element.mem_id in days) and row.group != "tfoot":
             headings.append(row)
             continue
         if row.group == "tfoot":

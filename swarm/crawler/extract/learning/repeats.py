@@ -107,6 +107,7 @@ class _Examples:
 
     def _list_candidates(self) -> list[_List]:
         lists = list(self._iter_lists())
+        lists = [one for one in lists if not self._context.dividers.are_sections(one.records)] or lists
         lists = [one for one in lists if one.score > MIN_SCORE] or lists
         exact = [one for one in lists if len(one.matches) > 1 and not _count_mentions(one.matches)]
         return [one for one in exact if all(other.complete <= MAX_REPEATS * one.complete for other in exact)] or lists
@@ -124,7 +125,7 @@ class _Examples:
         """Return the list in a group if a record has the values, and others have elements in the same positions."""
         records = collect_records(self._context, group)
         # A later box is a record if it has those elements, however else it differs.
-        members = [box for box in group if records and box.index > records[0].index] + records
+        members = [*self._list_later(group, records), *records]
         by_id = {box.element.mem_id: box for box in sorted(members, key=lambda box: box.index)}
         contents = {box: self._list_contents(box, by_id) for box in by_id.values()}
         examples = [(box, found) for box, inside in contents.items() if (found := self._locate_values(inside))]
@@ -138,6 +139,9 @@ class _Examples:
         if len(complete) < 2 or sum(evidence) < 2:
             return None
         return _List([*records, *complete], example, found, len(complete), score)
+
+    def _list_later(self, group: Sequence[Box], records: Sequence[Box]) -> list[Box]:
+        return [box for box in group if records and box.index > records[0].index and box not in self._context.dividers]
 
     def _score(self, records: Sequence[Box], first: Box) -> float:
         is_prose = all(box.kind == "p" and not box.shape for box in records)

@@ -20,6 +20,8 @@ TITLE_NAMES: Final = frozenset({"title", "headline", "heading", "name"})
 MAX_RECORD_LINKS: Final = 12
 #: Further kinds share their bits, which bounds the memory for a page whose every element has its own class.
 SHAPE_BITS: Final = 1024
+#: The share of its group's usual kinds of elements that a record has. Adverts and pagers in a grid have fewer.
+MIN_SIMILARITY: Final = 0.5
 _NO_CONTENT: Final = frozenset(
     {"-comment", "script", "style", "template", "noscript", "iframe", "svg", "textarea", "source", "input"}
 )
@@ -88,6 +90,15 @@ class Box:
             box = box.parent
 
 
+def compare_shapes(one: Box, other: Box) -> float:
+    """Return the share of their kinds of elements that two boxes have in common."""
+    return (1 + (one.shape & other.shape).bit_count()) / (1 + (one.shape | other.shape).bit_count())
+
+
+def is_twin(box: Box, record: Box) -> bool:
+    return box.tag == record.tag and compare_shapes(box, record) > MIN_SIMILARITY
+
+
 class Layout:
     """The boxes and the text of a page, in document order. ``reads_all`` includes its menus and hidden elements.
 
@@ -130,6 +141,16 @@ class Layout:
         while index < box.stop:
             yield self.boxes[index]
             index = self.boxes[index].stop
+
+    def iter_followers(self, box: Box) -> Iterator[Box]:
+        """Yield the later siblings of a box."""
+        while box.stop < len(self.boxes) and self.boxes[box.stop].parent is box.parent:
+            box = self.boxes[box.stop]
+            yield box
+
+    def find_href(self, box: Box) -> str:
+        """Return the address of the first link in or around a box, or ""."""
+        return next((self.boxes[index].href for index in range(box.index, box.stop) if self.boxes[index].href), "")
 
     def _read(self, rules: _Filter) -> None:
         boxes, texts, owners, spaced = self.boxes, self.texts, self.owners, self._spaced

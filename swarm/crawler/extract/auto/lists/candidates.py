@@ -12,13 +12,12 @@ from typing import Final
 
 import attrs
 
-from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
+from swarm.crawler.extract.auto.lists.boxes import HEADINGS, MIN_SIMILARITY, Box, Layout, compare_shapes, is_twin
 from swarm.crawler.extract.auto.lists.context import Context, Place
+from swarm.crawler.extract.auto.lists.dividers import Dividers
 
 __all__: list[str] = []
 
-#: The share of its group's usual kinds of elements that a record has. Adverts and pagers in a grid have fewer.
-MIN_SIMILARITY: Final = 0.5
 #: The share of their kinds of elements that a record and an element outside its group have in common.
 MIN_OUTSIDE_SIMILARITY: Final = 0.6
 #: A record with fewer kinds of descendants, such as ``li > a``, resembles too much else.
@@ -56,10 +55,11 @@ def split_by_place(context: Context, group: Sequence[Box]) -> dict[Place, list[B
 def collect_records(context: Context, group: Sequence[Box]) -> list[Box]:
     """Return the records of a group and those that are missing from it, or nothing if it has fewer than two."""
     layout = context.layout
-    records = _build_records(layout, group)
+    group = [box for box in group if box not in context.dividers] or group
+    records = _build_records(layout, group, context.dividers)
     if len(records) < 2:
         return []
-    records += _find_missing(context, records)
+    records += [box for box in _find_missing(context, records) if box not in context.dividers]
     return _drop_other_kinds(layout, sorted(records, key=attrgetter("index")))
 
 
@@ -102,12 +102,12 @@ def _drop_other_kinds(layout: Layout, records: list[Box]) -> list[Box]:
     rest = records[len(first) :]
     common = usual.intersection(*(_list_fields(layout, box) for box in rest))
     # A record can lack fields too, but it links to the same section of the site as the others.
-    prefix = os.path.commonprefix([_find_href(layout, box) for box in rest])  # noqa: RUF071 (it may be a query)
+    prefix = os.path.commonprefix([layout.find_href(box) for box in rest])  # noqa: RUF071 (it may be a query)
     section = "".join(re.split(r"(?<=[/=])", prefix)[:-1])  # neighbours may share the start of their names or IDs
     if _SITE_ROOT.fullmatch(section):
         kept = [box for box in first if box.parent is rest[0].parent and box.kind == rest[0].kind]
     else:
-        kept = [box for box in first if _find_href(layout, box).startswith(section)]
+        kept = [box for box in first if layout.find_href(box).startswith(section)]
     return [box for box in first if box in kept or 2 * len(_list_fields(layout, box)) > len(common)] + rest
 
 
@@ -117,11 +117,7 @@ def _list_fields(layout: Layout, record: Box) -> set[str]:
     return fields | {box.tag for box in layout.list_inside(record) if box.tag == "img"}
 
 
-def _find_href(layout: Layout, record: Box) -> str:
-    return next((box.href for box in layout.list_inside(record) if box.href), "")
-
-
-def _build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
+def _build_records(layout: Layout, group: Sequence[Box], dividers: Dividers) -> list[Box]:
     """Return the boxes of a group that are built like most of it, each with the siblings that belong to it.
 
     The result is empty if the boxes cannot be records.
@@ -134,7 +130,7 @@ def _build_records(layout: Layout, group: Sequence[Box]) -> list[Box]:
         del records[0]
     if model.tag == "dt":
         return [extend_record(layout, term, lambda box: box.tag == "dd") for term in records]
-    return _add_followers(layout, records) if len(records) > 1 else records
+    return _add_followers(layout, records, dividers) if len(records) > 1 else records
 
 
 def find_model(group: Sequence[Box]) -> Box:
@@ -146,11 +142,6 @@ def find_model(group: Sequence[Box]) -> Box:
 def take_sample(boxes: Sequence[Box], size: int) -> Sequence[Box]:
     """Return up to ``size`` evenly spaced boxes."""
     return boxes if len(boxes) <= size else [boxes[(2 * step + 1) * len(boxes) // (2 * size)] for step in range(size)]
-
-
-def compare_shapes(one: Box, other: Box) -> float:
-    """Return the share of their kinds of elements that two boxes have in common."""
-    return (1 + (one.shape & other.shape).bit_count()) / (1 + (one.shape | other.shape).bit_count())
 
 
 def _is_like(layout: Layout, box: Box, model: Box) -> bool:
@@ -191,13 +182,13 @@ def is_extended(layout: Layout, record: Box) -> bool:
     return record.size > layout.boxes[record.index].size
 
 
-def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
+def _add_followers(layout: Layout, records: list[Box], dividers: Dividers) -> list[Box]:
     """Extend records that have no element of their own, such as a heading and a paragraph."""
-    pairs = [(left, right) for left, right in itertools.pairwise(records) if left.parent is right.parent]
+    pairs = [(left, right) for left, right in itertools.pairwise(records) if dividers.are_together(left, right)]
     apart = [(left, right) for left, right in pairs if left.text_stop < right.text_start]
     if 2 * len(apart) <= len(pairs):
         return records
-    gaps = [list(_iter_followers(layout, left, right.index)) for left, right in apart]
+    gaps = [list(_iter_followers(layout, left, right.index, dividers)) for left, right in apart]
     first = apart[0][0]
     if 2 * sum(any(is_twin(box, first) for box in gap) for gap in gaps) > len(gaps):
         return records  # the records between these have another class, such as "even"
@@ -206,17 +197,13 @@ def _add_followers(layout: Layout, records: list[Box]) -> list[Box]:
     longest = max(map(len, gaps))
     extended = []
     for record, stop in zip(records, [*(box.index for box in records[1:]), len(layout.boxes)], strict=True):
-        followers = itertools.islice(_iter_followers(layout, record, stop), longest)
+        followers = itertools.islice(_iter_followers(layout, record, stop, dividers), longest)
         own = itertools.takewhile(lambda box: not box.size or box.kind in usual, followers)
         extended.append(_extend(layout, record, list(own)))
     constant = {kind for kind, count in counts.items() if count == len(gaps)}
     if _starts_midway(layout, first, extended[-1], usual, constant):
         return []
     return extended[:-1] if _is_next_section(layout, records, extended[-1]) else extended
-
-
-def is_twin(box: Box, record: Box) -> bool:
-    return box.tag == record.tag and compare_shapes(box, record) > MIN_SIMILARITY
 
 
 def _is_next_section(layout: Layout, records: Sequence[Box], last: Box) -> bool:
@@ -248,14 +235,15 @@ def _starts_midway(layout: Layout, first: Box, last: Box, usual: set[str], const
 
 def extend_record(layout: Layout, record: Box, belongs: Callable[[Box], bool]) -> Box:
     """Extend a record by the siblings that directly follow it and belong to it."""
-    followers = _iter_followers(layout, record, len(layout.boxes))
+    followers = layout.iter_followers(record)
     return _extend(layout, record, list(itertools.takewhile(lambda box: not box.size or belongs(box), followers)))
 
 
-def _iter_followers(layout: Layout, box: Box, stop: int) -> Iterator[Box]:
-    """Yield the later siblings of a box that come before the index ``stop``."""
-    while box.stop < stop and layout.boxes[box.stop].parent is box.parent:
-        box = layout.boxes[box.stop]
+def _iter_followers(layout: Layout, record: Box, stop: int, dividers: Dividers) -> Iterator[Box]:
+    """Yield the later siblings of a record that come before the index ``stop`` and the next divider."""
+    for box in layout.iter_followers(record):
+        if box.index >= stop or dividers.is_next(box, record):
+            return
         yield box
 
 
@@ -264,7 +252,7 @@ def _extend(layout: Layout, record: Box, followers: Sequence[Box]) -> Box:
     last, shape = (record, *followers)[-1], record.shape
     for box in followers:
         shape |= box.shape
-    after = next(_iter_followers(layout, last, len(layout.boxes)), None)
+    after = next(layout.iter_followers(last), None)
     text_stop = after.text_start if after else (record.parent or last).text_stop
     size = sum(map(len, layout.texts[record.text_start : text_stop]))
     return attrs.evolve(record, stop=last.stop, text_stop=text_stop, size=size, shape=shape, text=None)

@@ -56,20 +56,24 @@ def read_columns(
     shared: Collection[str] = (),
     numbers: NumberContext | None = None,
     encoding: Callable[[], str] = lambda: "utf-8",
+    divider: Box | None = None,
 ) -> dict[str, Any]:
     """Return a record's values.
 
     ``anchor`` is the record's own link, or else the record. With ``is_button``, the link's text is not a title.
-    Nor are the ``shared`` texts, which all records have.
+    Nor are the ``shared`` texts, which all records have. A record without a date has that of its ``divider``.
     """
     title_box, title = find_title(layout, record, record if is_button else anchor, shared)
     image = find_image(layout, record)
+    date = _read_date(layout, record, title_box, language)
+    if date is None and divider is not None:
+        date = _read_divider_date(layout, divider, language)
     return {
         "title": _complete_title(layout, record, title) or None,
         "url": absolute(encode_query(anchor.href, encoding), base_url) if anchor.href else None,
         "image": image and absolute(encode_query(image, encoding), base_url),
         "price": _read_price(layout, record, title_box, numbers),
-        "date": _read_date(layout, record, title_box, language),
+        "date": date,
         "text": layout.read_text(record) or None,
     }
 
@@ -185,7 +189,7 @@ def _iter_small_ancestors(box: Box, record: Box) -> Iterator[Box]:
 
 
 def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | None:
-    texts = [box.attributes.get("datetime") or "" for box in layout.list_inside(record) if box.tag == "time"]
+    texts = _list_datetimes(layout, record)
     pieces = layout.texts[record.text_start : title.text_start] + layout.texts[title.text_stop : record.text_stop]
     inside = range(title.text_start, title.text_stop)
     if any(layout.owners[index].href for index in inside):  # only the link names the record
@@ -193,6 +197,15 @@ def _read_date(layout: Layout, record: Box, title: Box, language: str) -> str | 
     texts += (piece for piece in pieces if len(piece) <= MAX_LABEL_CHARACTERS and YEAR.search(piece))
     texts += _iter_tooltips(layout, record)
     return next((date for text in texts for date, _ in find_dates(text, language)), None)
+
+
+def _read_divider_date(layout: Layout, divider: Box, language: str) -> str | None:
+    texts = (*_list_datetimes(layout, divider), layout.read_text(divider), *_iter_tooltips(layout, divider))
+    return next((date for text in texts for date, _ in find_dates(text, language)), None)
+
+
+def _list_datetimes(layout: Layout, outer: Box) -> list[str]:
+    return [box.attributes.get("datetime") or "" for box in layout.list_inside(outer) if box.tag == "time"]
 
 
 def _iter_tooltips(layout: Layout, record: Box) -> Iterator[str]:

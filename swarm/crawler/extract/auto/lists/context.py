@@ -11,6 +11,7 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.auto.lists.boxes import Box, Layout
 from swarm.crawler.extract.auto.lists.columns import MAX_LABEL_CHARACTERS
+from swarm.crawler.extract.auto.lists.dividers import Dividers
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 
@@ -62,6 +63,7 @@ class Context:
         root = page.elements("html")[0]
         head = root.css_first("head") or root
         self.layout = layout = Layout(root.css_first("body") or root, reads_all=reads_all)
+        self.dividers = Dividers(layout)
         self.site = data.url.partition("//")[2].partition("/")[0].removeprefix("www.")
         self.language = root.attributes.get("lang") or ""
         self.headline = next((box for box in layout.boxes if box.tag == "h1" and box.size), None)

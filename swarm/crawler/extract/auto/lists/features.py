@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from math import log, log1p
 from typing import Final
 
-from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
-from swarm.crawler.extract.auto.lists.candidates import compare_shapes, is_extended, take_sample
+from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout, compare_shapes
+from swarm.crawler.extract.auto.lists.candidates import is_extended, take_sample
 from swarm.crawler.extract.auto.lists.columns import AMOUNT, YEAR
 from swarm.crawler.extract.auto.lists.context import Context, Place
 

@@ -77,6 +77,7 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
                 numbers=data.numbers,
                 is_button=is_button,
                 shared=shared,
+                divider=context.dividers.find_above(record),
             ),
             record.element,
             unreadable=data.numbers.finish_row(),
@@ -97,7 +98,7 @@ def learn_pattern(pages: Sequence[tuple[HtmlPage | XmlPage, PageData]]) -> str:
 
 def _apply_pattern(context: Context, records: Sequence[Box], pattern: Pattern) -> Sequence[Box]:
     """Return the records with the markup of earlier pages, unless the page's own choice includes them."""
-    matched = pattern.match(context.layout)
+    matched = pattern.match(context.layout, context.dividers)
     # A box of recommendations may have the same markup.
     places = {box: context.find_place(context.layout.boxes[box.index]) for box in matched}
     matched = [box for box in matched if places[box] != Place.SECONDARY] or matched
@@ -159,6 +160,8 @@ def iter_candidates(context: Context, min_share: float = MIN_SHARE) -> Iterator[
             return
         for place, part in split_by_place(context, group).items():
             if place == Place.SECONDARY or not (records := collect_records(context, part)):
+                continue
+            if context.dividers.are_sections(records):
                 continue
             if (indexes := tuple(box.index for box in records)) not in seen:
                 seen.add(indexes)

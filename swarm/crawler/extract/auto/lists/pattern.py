@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from swarm.crawler.extract.auto.lists.boxes import Box, Layout
 from swarm.crawler.extract.auto.lists.candidates import extend_record, is_extended
+from swarm.crawler.extract.auto.lists.dividers import Dividers
 
 __all__: list[str] = []
 
@@ -53,23 +54,22 @@ class Pattern(NamedTuple):
     def format(self) -> str:
         return "/".join(map(" ".join, self))
 
-    def match(self, layout: Layout) -> list[Box]:
+    def match(self, layout: Layout, dividers: Dividers) -> list[Box]:
         """Return the records that have this markup."""
         digests = {layout.boxes[0]: 0}
         records = []
         for box in layout.boxes[1:]:
             digests[box] = zlib.crc32(box.kind.encode(errors="replace"), digests[box.parent or box])
-            if box.size and f"{digests[box]:x}" in self.paths:
-                records.append(self._extend(layout, box))
+            if box.size and f"{digests[box]:x}" in self.paths and box not in dividers:
+                records.append(self._extend(layout, box, dividers))
         needed = MIN_PARTS_SHARE * len(self.parts)
         return [box for box in records if len(_digest_parts(layout, box).intersection(self.parts)) >= needed]
 
-    def _extend(self, layout: Layout, box: Box) -> Box:
-        if not self.followers:
-            return box
-        return extend_record(
-            layout, box, lambda other: other.kind != box.kind and _digest(other.kind) in self.followers
-        )
+    def _extend(self, layout: Layout, box: Box, dividers: Dividers) -> Box:
+        def belongs(other: Box) -> bool:
+            return other.kind != box.kind and _digest(other.kind) in self.followers and not dividers.is_next(other, box)
+
+        return extend_record(layout, box, belongs) if self.followers else box
 
 
 def _digest(text: str) -> str:
