@@ -12,7 +12,9 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.formulas import Formula, find_delimiters, find_formulas, read_delimited
 from swarm.crawler.extract.main_content import select_content
+from swarm.crawler.extract.markdown_code import CODE_LINES, flatten_code, set_code_languages
 from swarm.crawler.extract.markdown_labels import label_icons, label_tabs, number_lists
+from swarm.crawler.extract.visible_text import is_for_screen_readers
 
 _PLAIN_TYPE: Final = re.compile(r"\s*text/(?:plain|(?:x-)?markdown|x-rst)\b", re.IGNORECASE)
 _HTML_DOCUMENT: Final = re.compile(r"\s*<(?:!doctype html|html)", re.IGNORECASE)
@@ -45,13 +47,9 @@ _EMPHASIS: Final = "b, strong, i, em, s, del"
 _KEEPS_LINES: Final = re.compile(
     r"(?:white-space\s*:\s*|(?<!\S)whitespace-)(pre(?:-wrap|-line)?|break-spaces)(?![\w-])"
 )
-_CODE_LINES: Final = 'div, p, .line, [data-line], [style*="display:block"], [style*="display: block"]'
+_PERMALINK_SIGN: Final = re.compile("[¶#§🔗\u200b\ue000-\uf8ff]?")
 #: The converter drops what is nested more than 1,024 deep, as on pages that never close a tag.
 _MAX_DEPTH: Final = 200
-#: Highlighters make line numbers unselectable, by class or inline style.
-_LINE_NUMBERS: Final = 'pre span:is(.ln, .lnt, .line-number, [style*="user-select"])'
-_CODE_WRAPPERS: Final = 'div:is([class*="language-"], [class*="highlight-source-"], [class*="highlight-"].notranslate)'
-_LANGUAGE: Final = re.compile(r"(?<!\S)(?:language|highlight(?:-source)?)-(?!(?:default|none|text)\b)([\w+#-]+)")
 _OPTIONS: Final = ConversionOptions(
     br_in_tables=True,
     bullets="-",
@@ -90,8 +88,8 @@ def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str
     label_tabs(content)
     number_lists(content)
     _keep_line_breaks(content)
-    _set_code_languages(content)
-    _flatten_code(content)
+    set_code_languages(content)
+    flatten_code(content)
     _resolve_links(content, resolve_url)
     _expand_row_spans(content)
     _normalize_tables(content)
@@ -170,7 +168,7 @@ def _keep_line_breaks(content: LexborNode) -> None:
         match = _KEEPS_LINES.search(f"{attributes.get('style')} {attributes.get('class')}")
         has_lines = match is not None and "\n" in element.text().strip() and not _has_blocks(element)
         if element.tag == "code":
-            if has_lines or len(element.css(f"code > :is({_CODE_LINES})")) > 1:
+            if has_lines or len(element.css(f"code > :is({CODE_LINES})")) > 1:
                 element.replace_with(_copy_as("pre", element))
         elif has_lines and match and match[1] == "pre" and element.tag != "span":
             element.inner_html = f"<pre>{element.inner_html}</pre>"
@@ -191,38 +189,12 @@ def _insert_lines(lines: Sequence[str | LexborNode], replaced: LexborNode) -> No
     replaced.decompose()
 
 
-def _set_code_languages(content: LexborNode) -> None:
-    for wrapper in content.css(_CODE_WRAPPERS):  # the converter looks only at the block itself
-        if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
-            blocks[0].attrs["class"] = f"language-{match[1]}"
-    for block in content.css(':is(pre, code)[class*="`"]'):  # a fence with such a language is not a fence
-        del block.attrs["class"]
-
-
-def _flatten_code(content: LexborNode) -> None:
-    """Reduce code to its text, without line numbers. Markdown has no links or emphasis inside code."""
-    for button in reversed(content.css("pre button")):
-        button.decompose()
-    for number in reversed(content.css(_LINE_NUMBERS)):
-        if number.text().strip().isdigit():
-            number.decompose()
-    for line_break in content.css("pre br"):
-        line_break.replace_with("\n")
-    for line in reversed(content.css(f"pre :is({_CODE_LINES})")):
-        if line.next and not line.text().endswith("\n") and line.next.text()[:1] != "\n":
-            line.insert_child("\n")
-    for element in reversed(content.css("pre :not(pre > code:only-child)")):  # that one may name the language
-        element.unwrap(delete_empty=True)
-    for element in reversed(content.css("code :is(a, span, em, i, strong, b, var, code)")):
-        element.unwrap(delete_empty=True)
-
-
 def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
     """Make links absolute, and remove the permalink signs of headings."""
     for link in reversed(content.css("a")):
         href = re.sub(r"[\t\n\r]", "", link.attributes.get("href") or "").strip()  # as browsers do
         text = link.text().strip()
-        if href.startswith("#") and re.fullmatch("[¶#§🔗\u200b\ue000-\uf8ff]", text):
+        if href.startswith("#") and _is_permalink(link):
             link.decompose()
         elif not href or not text or href.lower().startswith(("javascript:", "data:")):
             link.unwrap(delete_empty=True)
@@ -230,6 +202,15 @@ def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> No
             link.attrs["href"] = resolve_url(href)
             if "title" in link.attrs:
                 del link.attrs["title"]
+
+
+def _is_permalink(link: LexborNode) -> bool:
+    """Return whether a link shows only a sign or an icon. Its name may be spelled out for screen readers."""
+    shown = text = link.text().strip()
+    for part in link.iter():
+        if part.is_element_node and is_for_screen_readers(part.attributes):
+            shown = shown.replace(part.text().strip(), "", 1)
+    return bool(text) and _PERMALINK_SIGN.fullmatch(shown.strip()) is not None
 
 
 def _normalize_text(content: LexborNode) -> None:

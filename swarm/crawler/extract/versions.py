@@ -13,7 +13,7 @@ from swarm.content.manifest import Manifest
 
 __all__: list[str] = []
 
-VERSIONS: Final[Mapping[str, str]] = {"scrape": "5", "crawl-page": "6"}
+VERSIONS: Final[Mapping[str, str]] = {"scrape": "6", "crawl-page": "7"}
 
 
 def find_other_version(manifest: Manifest) -> str | None:

@@ -1,0 +1,107 @@
+"""Reduction of highlighted code to its language and its lines. Markdown has no markup inside code."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from selectolax.lexbor import LexborNode
+
+__all__: list[str] = []
+
+CODE_LINES: Final = 'div, p, .line, [data-line], [style*="display:block"], [style*="display: block"]'
+#: Highlighters make line numbers unselectable, by class or inline style.
+_LINE_NUMBERS: Final = 'pre :is(span:is(.ln, .lnt, .line-number, [style*="user-select"]), div.gutter)'
+_CODE_WRAPPERS: Final = 'div:is([class*="language-"], [class*="highlight-source-"], [class*="highlight-"].notranslate)'
+_LANGUAGE: Final = re.compile(r"(?<!\S)(?:language|highlight(?:-source)?)-(?!(?:default|none|text)\b)([\w+#-]+)")
+_LANGUAGE_NAME: Final = re.compile(r"(?!(?:default|none|plain|plaintext|text|txt)$)[\w+#-]+")
+#: The elements of a diff whose signs may come from a style sheet.
+_CHANGES: Final = {
+    "+": "ins, .ins, .inserted, .added, .diff.add",
+    "-": "del, .del, .deleted, .removed, .diff.remove",
+}
+
+
+def set_code_languages(content: LexborNode) -> None:
+    """Name each block's language in its class, which is the only place where the converter looks."""
+    for element in content.css(":is(pre, pre > code):is([data-language], [data-lang])"):
+        name = element.attributes.get("data-language") or element.attributes.get("data-lang") or ""
+        if _LANGUAGE_NAME.fullmatch(name) and not element.css_first('[class*="language-"]'):
+            element.attrs["class"] = f"language-{name}"
+    for wrapper in content.css(_CODE_WRAPPERS):
+        if (match := _LANGUAGE.search(wrapper.attributes["class"] or "")) and len(blocks := wrapper.css("pre")) == 1:
+            blocks[0].attrs["class"] = f"language-{match[1]}"
+    for block in content.css(':is(pre, code)[class*="`"]'):  # a fence with such a language is not a fence
+        del block.attrs["class"]
+
+
+def flatten_code(content: LexborNode) -> None:
+    """Reduce code to its text, without line numbers."""
+    for button in reversed(content.css("pre button")):
+        button.decompose()
+    for number in reversed(content.css(_LINE_NUMBERS)):
+        if number.text().strip().isdigit():
+            number.decompose()
+    for line_break in content.css("pre br"):
+        line_break.replace_with("\n")
+    _end_lines(content)
+    for block in content.css(f"pre:has({', '.join(_CHANGES.values())}):not(pre *)"):
+        _add_diff_signs(block)
+    for element in reversed(content.css("pre :not(pre > code:only-child)")):  # that one may name the language
+        element.unwrap(delete_empty=True)
+    for element in reversed(content.css("code :is(a, span, em, i, strong, b, var, code)")):
+        element.unwrap(delete_empty=True)
+
+
+def _end_lines(content: LexborNode) -> None:
+    """Add a line break to each element that is a line, unless it has one or is followed by one."""
+    lines = content.css(f"pre :is({CODE_LINES})")
+    ids = {line.mem_id for line in lines}
+    for line in reversed(lines):
+        if line.next is None or line.text().endswith("\n"):
+            continue
+        following = line.next.text()
+        is_blank_line = line.next.mem_id in ids and following.isspace()
+        if is_blank_line or not following.startswith("\n"):
+            line.insert_child("\n")
+
+
+def _add_diff_signs(block: LexborNode) -> None:
+    """Start each line with its sign or a space, if the markup has lines that were added or removed."""
+    signs = {part.mem_id: sign for sign, css in _CHANGES.items() for one in block.css(css) for part in one.css("*")}
+    lines = _read_lines(block, signs)
+    if not _lacks_signs(block, lines):
+        return
+    code = block.css_first("pre > code:only-child")
+    if code is None or code.text() != block.text():
+        code = block
+    code.inner_html = ""
+    code.insert_child("\n".join(sign + text if text else sign.strip() for sign, text in lines))
+
+
+def _lacks_signs(block: LexborNode, lines: Sequence[tuple[str, str]]) -> bool:
+    changed = [(sign, text) for sign, text in lines if sign != " " and text.strip()]
+    if not all(text.lstrip().startswith(sign) for sign, text in changed):
+        return True
+    # Removed lines may also begin with a hyphen of their own, as in YAML.
+    return {sign for sign, _ in changed} == {"-"} and block.css_first('[class*="language-diff"]') is None
+
+
+def _read_lines(block: LexborNode, signs: Mapping[int, str]) -> list[tuple[str, str]]:
+    """Return the sign and the text of each line. A line that has changed only in part has no sign."""
+    lines: list[list[tuple[str, str]]] = [[]]
+    for node in block.traverse(include_text=True):
+        if node.is_text_node and node.parent:
+            sign = signs.get(node.parent.mem_id, " ")
+            first, *rest = (node.text_content or "").split("\n")
+            lines[-1].append((sign, first))
+            lines += ([(sign, text)] for text in rest)
+    if not any(text for _, text in lines[-1]):
+        lines.pop()
+    signed = []
+    for pieces in lines:
+        # A blank line has the sign of the line break that ends it.
+        found = {sign for sign, text in pieces if text.strip()} or {pieces[-1][0]}
+        signed.append((found.pop() if len(found) == 1 else " ", "".join(text for _, text in pieces)))
+    return signed
