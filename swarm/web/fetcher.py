@@ -287,9 +287,7 @@ class Fetcher:
                     return self._build_capture(url, hop, responses, opt_outs, proxy=options.proxy, took_s=took_s)
                 builder.follow(hop, target)
                 next_url = target
-            raise TaskFailed(
-                Reason.TOO_MANY_REDIRECTS, f"more than {settings.max_redirects} redirects, the next to {next_url[:200]}"
-            )
+            raise TaskFailed(Reason.TOO_MANY_REDIRECTS, _describe_redirects(responses, next_url))
         raise TaskFailed(Reason.TIMEOUT, f"no complete response within {settings.timeout_s:g} s")
 
     async def send(
@@ -529,6 +527,19 @@ class Fetcher:
             opt_outs=opt_outs,
             is_robots_truncated=rules is not None and rules.is_truncated,
         )
+
+
+def _describe_redirects(responses: Sequence[ResponseHead], target: str) -> str:
+    """Name the loop that a redirect to ``target`` closes. It is followed to the limit, because cookies may end it."""
+    urls = [response.url for response in responses]
+    if target not in urls:
+        return f"more than {len(urls) - 1} redirects, the next to {target[:200]}"
+    cycle = urls[len(urls) - 1 - urls[::-1].index(target) :]
+    first = next(url for url in urls if url in cycle)
+    second = cycle[(cycle.index(first) + 1) % len(cycle)]
+    if len(cycle) == 1:
+        return f"redirect loop: {first[:200]} redirects to itself"
+    return f"redirect loop: {first[:200]} leads to {second[:200]} and back"
 
 
 def _build_caps(settings: FetchSettings, gate: Gate, timeout: trio.CancelScope) -> Caps:

@@ -55,6 +55,8 @@ class Handler(BaseHTTPRequestHandler):
         content_type, content = "application/json", b"" if isinstance(page, bytes) else json.dumps(page).encode()
         if isinstance(page, str | bytes):
             content_type, content = ("text/html", page.encode()) if isinstance(page, str) else ("image/png", page)
+        if path.endswith(".xml") and content.startswith(b"<?xml"):
+            content_type = "application/xml"
         self.send_response(page if isinstance(page, int) else 200)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(content)))

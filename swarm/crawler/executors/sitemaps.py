@@ -20,7 +20,7 @@ from swarm.crawler.parsing.parser import Parser
 from swarm.errors import MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.model import Reason
-from swarm.urls.canonical import canonical, join_url
+from swarm.urls.canonical import canonical, host_of, join_url
 from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps
 
 #: Failures of ``/sitemap.xml`` that mean the site has none for us.
@@ -50,12 +50,18 @@ async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parse
     if sitemap.names and "xml" not in capture.headers.get("content-type", ""):  # an error page with status 200
         return checked
     links = dict.fromkeys(outlinks.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
-    if sitemap.names or sitemap.problems or sitemap.originals or len(links) > MAX_LINKS:
+    if sitemap.names or sitemap.problems or sitemap.originals or len(links) > MAX_LINKS or _is_foreign(sitemap, url):
         return _with_tasks(outlinks, [default])
     nofollow = tuple(link for link in outlinks.nofollow if link not in links)
     return _with_tasks(
         replace(checked, links=tuple(links), modified=tuple(links.values()), nofollow=nofollow), sitemap.sitemaps
     )
+
+
+def _is_foreign(sitemap: Outlinks, url: str) -> bool:
+    """Return whether a sitemap lists only other hosts. The job's report can judge it only if it has its own result."""
+    hosts = {host_of(link).removeprefix("www.") for link in sitemap.links}
+    return bool(hosts) and host_of(url).removeprefix("www.") not in hosts
 
 
 async def _list_sitemaps(url: str, tools: Tools) -> Iterable[str]:

@@ -81,7 +81,7 @@ def fingerprint(
     exact = _digest(_remove_render_time(visible), images, rows) if rows else _digest(source)
     names = [url, f"text {exact}"]
     if rows and (address := _find_return_address(url, source)):
-        content = _remove_address(f"{url} {visible} {rows}", address)
+        content = _remove_address(f"{url} {visible} {_remove_own_links(rows, url)}", address)
         names.append(f"form {_digest(content, images, *outline)}")
     template, loose = "", exact
     if not (trusts_rows and rows) or echoes_url:
@@ -139,6 +139,11 @@ def _find_return_address(url: str, source: str) -> str:
     """Return the path or URL in the query of a page that has a login form, or else ""."""
     address = _ADDRESS_VALUE.search(url)
     return address[0] if address and has_login_form(source.encode(errors="replace")) else ""
+
+
+def _remove_own_links(rows: str, url: str) -> str:
+    """Remove the Markdown links that lead back to a page's path. They may wrap its address in another one."""
+    return re.sub(rf"\]\({re.escape(url.partition('?')[0])}\?[^\s)]*", "](", rows)
 
 
 def _remove_address(text: str, address: str) -> str:

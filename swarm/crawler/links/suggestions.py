@@ -31,6 +31,8 @@ _PAGING: Final = re.compile(r"p|pg|paged?|page_?n\w+|start|offset", re.IGNORECAS
 _NUMBER: Final = re.compile(r"\d")
 #: A parameter whose value is a word, such as ``do=diff``.
 _VIEW_PARAMETER: Final = re.compile(r"(?<=[?&;])[\w-]+=[A-Za-z_-]+(?=[&;]|$)")
+#: A parameter without a value, such as ``?print``.
+_FLAG: Final = re.compile(r"(?<=[?&;])[A-Za-z][A-Za-z_-]+(?=[&;]|$)")
 _SOURCE_EXTENSIONS: Final = ("txt", "md", "rst")
 
 
@@ -218,6 +220,7 @@ def _candidate_globs(url: str) -> Iterable[str]:
     """List globs that match a URL: by parameter, by directory, by namespace, by last segment and by extension."""
     path, mark, _ = f"/{url.split('/', 3)[3]}".partition("?")
     globs = [f"*{name}=*" for name in _parameter_names(url)]
+    globs += [f"*{flag[0]}{'*' if flag.end() < len(url) else ''}" for flag in _FLAG.finditer(url)]
     globs += [f"{path[: match.end()]}*" for match in re.finditer(r"(?<=.)[/:]", path)]
     globs.append(f"{path}?*" if mark else f"*{path[path.rstrip('/').rfind('/') :]}")
     if extension := extension_of(url):

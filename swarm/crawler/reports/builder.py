@@ -28,6 +28,7 @@ from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.crawler.reports.samples import PageSamples, read_hints
 from swarm.crawler.reports.siblings import SiblingIndex
+from swarm.crawler.reports.sitemaps import Sitemaps
 from swarm.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.crawler.reports.templates import Templates, drop_repeated_note
 from swarm.errors import SwarmError
@@ -92,6 +93,7 @@ class ReportBuilder:
         self._failures = FailureLog(job)
         self._siblings = SiblingIndex()
         self.navigation = Navigation(self._siblings)
+        self._sitemaps = Sitemaps(self._siblings)
         self._templates = Templates(self._siblings)
         self.samples = PageSamples(self._templates)
         self._opt_outs: Counter[str] = Counter()
@@ -171,6 +173,7 @@ class ReportBuilder:
             self._add_losses(page.url, page.losses, ignored={LossCode.GUEST_PAGE} if page.record_count == 0 else ())
             self.samples.add(result, page)
             self.navigation.add(page)
+            self._sitemaps.add(page)
         rows = (*map(describe_rendering, pages), *result.records)
         if warning := next((row[WARNING] for row in rows if row.get(WARNING)), None):
             self.count(catalog.PARTIAL_PAGES, f"{result.subject}: {warning}")
@@ -242,7 +245,8 @@ class ReportBuilder:
 
     def list_files(self) -> list[Cid]:
         """Return the stored pages and links that ``read_files`` needs, once all results are added."""
-        return [*dict.fromkeys((*self._templates.choose_pages(), *self._list_link_files(), *self.samples.link_files))]
+        links = (*self._list_link_files(), *self.samples.link_files, *self._sitemaps.list_files(self.job.crawl))
+        return [*dict.fromkeys((*self._templates.choose_pages(), *links))]
 
     def _list_link_files(self) -> list[Cid]:
         """Return the links of the top-level pages, if the crawl has closed links or skipped routes to judge."""
@@ -252,6 +256,7 @@ class ReportBuilder:
     def read_files(self, contents: Mapping[Cid, bytes]) -> None:
         """Read the contents of ``list_files``."""
         self.navigation.read(contents)
+        self._sitemaps.read(contents, self.job.crawl)
         self._templates.read(contents)
         self.samples.read_links(contents)
 
@@ -302,6 +307,7 @@ class ReportBuilder:
         status = [*self._list_status(imposed_max_pages)]
         is_limited = any(finding.code in (Skip.MAX_PAGES, Skip.DEPTH) for finding in status)
         findings = [*self._failures.list_findings(), *self._siblings.list_findings()]
+        findings += self._sitemaps.list_findings(self.job.crawl)
         findings += self._list_counted(is_limited=is_limited)
         findings = drop_repeated_note([*findings, *self._inspected, *self._list_row_notes(), *status])
         report = JobReport(job=self.job, findings=tuple(findings))

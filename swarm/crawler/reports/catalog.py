@@ -231,6 +231,11 @@ PRINTED_TOTAL: Final = _doubt(
     "`swarm try --render always` may find the list's button or JSON source",
     "row",
 )
+FOREIGN_SITEMAP: Final = _doubt(
+    "foreign_sitemap",
+    "{count} not fetched: the sitemap names another host, {host}",
+    "to fetch them from this host, add their paths as start URLs",
+)
 ENDED_EARLY: Final = _doubt(
     "ended_early", "the crawl may have ended early, because links are marked nofollow", "use `--follow-nofollow`"
 )

@@ -40,6 +40,7 @@ ADVICE: Final = {
     "robots_unavailable": "a site is not crawled while its robots.txt is unreadable",
     "session_lost": "run the command again; if the site binds sessions to an IP address, use `--proxy`",
     "tdm_unreadable": "the site may reserve its pages against the given --purpose; ask its owner",
+    "too_many_redirects": "open the URL in a browser; if it works there, pass its cookies with `--cookie`",
     "robots": "workers always obey robots.txt",
 }
 #: Most sites link to pages that do not exist or are closed to crawlers.

@@ -35,6 +35,8 @@ SUDDEN_SHARE: Final = 0.6
 ONLY_REPEAT_SHARE: Final = 0.9
 #: The copies of a notice differ in size by at most this much. Small pages that differ more have their own content.
 MAX_VARYING_BYTES: Final = 16
+#: An error page repeats its path at most this often, as in its title, its text and its links.
+MAX_ECHOES: Final = 10
 #: Pages are grouped by their markup only in a sample, which is held in memory at once.
 MAX_SAMPLED_PAGES: Final = 40
 MAX_SAMPLE_BYTES: Final = 512 * 1024
@@ -234,6 +236,28 @@ class SiblingIndex:
     def has_rows(self, url: str) -> bool:
         """Return whether the page at a URL had rows."""
         return self._database.execute("SELECT 1 FROM page WHERE url = ? AND rows > 0", url) is not None
+
+    def has_page(self, url: str) -> bool:
+        """Return whether the page at a URL was served."""
+        return self._database.execute("SELECT 1 FROM page WHERE url = ?", url) is not None
+
+    def find_catch_all(self, url: str) -> str | None:
+        """Return a page that shows that a URL is a relative link of the page that the site has for unknown URLs.
+
+        A link such as ``shop/`` then leads from ``/a/shop/`` to ``/a/shop/shop/``, which differs at most in its path.
+        """
+        *directories, name = url.split("/")[3:]
+        sql = """
+            SELECT child.url FROM page AS child JOIN page AS parent
+            ON parent.url = substr(child.url, 1, length(child.url) - length(?1)) || ?2
+            WHERE substr(child.url, -length(?1)) = ?1 AND abs(child.size - parent.size) <= ?3
+            ORDER BY length(child.url), child.url
+        """
+        for directory in dict.fromkeys(reversed(directories)):
+            ending = f"/{directory}/{name}"
+            if found := self._database.execute(sql, f"/{directory}{ending}", ending, MAX_ECHOES * len(f"/{directory}")):
+                return str(found[0])
+        return None
 
     def select_items(self, url: str, links: Iterable[str]) -> set[str]:
         """Return a page's links to pages with rows. If it has a row itself, they must be of a more common kind."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.crawler.reports import catalog
@@ -60,7 +62,18 @@ def list_status_findings(
             is_lost = is_gap(reason) or (reason == Skip.MAX_PAGES and is_imposed)
             if reason in (Skip.ACTION, Skip.ROUTE) and reason in crawl.examples:
                 is_lost = siblings is not None and _may_have_rows(reason, crawl, siblings, navigation)
-            yield _describe_skip(reason, crawl, is_gap=is_lost)
+            yield _explain_trap(_describe_skip(reason, crawl, is_gap=is_lost), siblings)
+
+
+def _explain_trap(finding: JobFinding, siblings: SiblingIndex | None) -> JobFinding:
+    """Replace the advice for a trap that never ends, because every unknown URL has a page with relative links."""
+    if finding.code != Skip.TRAP or siblings is None or not finding.example:
+        return finding
+    if (page := siblings.find_catch_all(finding.example)) is None:
+        return finding
+    message = f"{number_of(finding.count, 'link')} not followed: the site answers unknown URLs with one page"
+    remedy = build_remedy("its relative links never end, so skip them with `--exclude`")
+    return replace(finding, message=message, example=page, remedy=remedy)
 
 
 def _may_have_rows(reason: str, crawl: CrawlView, siblings: SiblingIndex, navigation: Navigation | None) -> bool:
