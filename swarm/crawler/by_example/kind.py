@@ -1,4 +1,11 @@
-"""The choice of options that leave out pages of other kinds than the example's."""
+"""The choice of options that leave out pages of other kinds than the example's.
+
+The first option that tells the sampled pages apart is chosen:
+
+1. ``each``, with the class names or IDs around the example's values;
+2. ``extract_from``, with the pattern of the example's URL;
+3. ``each``, with names from the rest of the example's page.
+"""
 
 from __future__ import annotations
 

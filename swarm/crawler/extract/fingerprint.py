@@ -3,6 +3,9 @@
 Duplicates are merged, so their digests ignore only the rendering time. Traps are recognised by looser ones that ignore
 whatever a site can generate from the URL alone: dates, page numbers, and the order or repetition of words. This
 *trap evidence* costs more than parsing the page, so it is left out where the root does not need it.
+
+A canonical URL merges pages only if they have the same rows, headings and *own text*. The own text excludes menus,
+sidebars, breadcrumbs and links, because those may depend on the route by which the page was reached.
 """
 
 from __future__ import annotations
