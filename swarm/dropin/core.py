@@ -399,7 +399,6 @@ class _Holder:
     ) -> None:
         self._lock: Final = lock
         self._user: Final = user
-        self._recorder: Final = pool.recorder
         self._counts_time: Final = pool.placement is Placement.WORKERS
         self._busy_at: float | None = None
         self.hold(program)
@@ -412,7 +411,6 @@ class _Holder:
         self._busy_at = self._busy_at or time.monotonic()
 
     def note_idle(self) -> None:
-        self._recorder.note_idle()
         busy_at = self._busy_at
         self._busy_at = None
         if busy_at is not None and self._counts_time:

@@ -23,7 +23,6 @@ from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
-from swarm.dropin.resuming.shared_outputs import SharedOutputs
 from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
@@ -159,7 +158,6 @@ class Recorder:
         self._has_results = False
         #: What seems to have changed for each function. Its calls may still match those under another one's definition.
         self._differences: Final[dict[str, str | None]] = {}
-        self._outputs: SharedOutputs | None = None
 
     @property
     def witness(self) -> tuple[bytes, int, bool] | None:
@@ -183,7 +181,7 @@ class Recorder:
         if self._position is None:
             _program.trackers[tracker.layout.shared] = tracker
             tracker.on_write = history.note_write
-            self._outputs = SharedOutputs(tracker, history) if tracker.layout.writable else None
+            self.runs.survey.watch(tracker)
             changed = {*changed, *history.list_paths(tracker.layout.shared)}
         elif not changed and not history.opened:
             return
@@ -256,16 +254,6 @@ class Recorder:
         if not self._has_results:
             self._has_results = True
             self.runs.journal.mark(is_finished=False)
-
-    def note_own_result(self, running_since_ns: float) -> None:
-        self.note_result()
-        self.runs.survey.note_result()
-        if self._outputs is not None:
-            self._outputs.note_result(running_since_ns)
-
-    def note_idle(self) -> None:
-        if self._outputs is not None:
-            self._outputs.note_idle()
 
     def find_replaced_input(self, attempt: Attempt, reads: tuple[int, ...]) -> str | None:
         """Return a file that a result depends on, and that the program replaced before it had seen that result."""

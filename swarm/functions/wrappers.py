@@ -93,12 +93,10 @@ class Wrapper:
 
 
 class Announcer(Wrapper):
-    """A function that passes its arguments to a callback before it runs. See ``Wrapper`` for ``on_result``."""
+    """A function that passes its arguments to a callback before it runs."""
 
-    def __init__(
-        self, function: Any, on_call: Callable[..., None], on_result: Callable[..., None] | None = None
-    ) -> None:
-        super().__init__(function, on_call, on_result)
+    def __init__(self, function: Any, on_call: Callable[..., None]) -> None:
+        super().__init__(function, on_call)
         self._on_call = on_call
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
@@ -107,13 +105,10 @@ class Announcer(Wrapper):
         except _UNUSUAL:
             pass
         try:
-            result = self.function(*args, **kwargs)
+            return self.function(*args, **kwargs)
         except BaseException as exc:
             hide_frame(exc)
             raise
-        if self._on_result is not None:
-            _notify(self._on_result, result, *args, **kwargs)
-        return result
 
 
 class MethodWrapper(Wrapper):

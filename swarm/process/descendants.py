@@ -8,7 +8,6 @@ a descriptor or a process group, that survives the usual steps of starting a dae
 from __future__ import annotations
 
 import contextlib
-import enum
 import os
 import posix  # a recorder wraps the functions of os
 import resource
@@ -25,22 +24,15 @@ __all__: list[str] = []
 _RLIMIT_LOCKS: Final = 10
 #: Process IDs cannot go through a whole cycle in this time.
 _MIN_CYCLE_S: Final = 0.5
+#: A command whose output has been read to its end is almost always about to exit.
+_EXIT_S: Final = 0.5
+_POLL_S: Final = 0.001
 # A recorder replaces the functions in modules' namespaces with wrappers, but not those in a tuple.
 _ORIGINALS: Final = (posix.listdir,)
 
 
-class Status(enum.Enum):
-    """The status of a descendant that has not been reaped."""
-
-    ATTACHED = enum.auto()
-    #: It has outlived its parent.
-    ORPHAN = enum.auto()
-    #: It has done that, and has exited. The system may take seconds to reap it, or never do so in a container.
-    DEAD_ORPHAN = enum.auto()
-
-
 class Descendants:
-    """The processes that are started from now on, until they are reaped. Only Linux shows them.
+    """The processes that are started from now on, until they exit. Only Linux shows them.
 
     Args:
         is_ignored: Returns whether the process with some ID does not count.
@@ -49,38 +41,33 @@ class Descendants:
     def __init__(self, is_ignored: Callable[[int], bool]) -> None:
         self._is_ignored: Final = is_ignored
         self._mark: Final = sys.maxsize - int.from_bytes(os.urandom(7))
-        self._candidates: Final[set[int]] = set()
-        self._dead_orphans: Final[set[int]] = set()
+        self._running: set[int] = set()
         self._last_pid = _read_last_pid()
         self._searched_at = time.monotonic()
+        self._patience_s = _EXIT_S
         if sys.platform == "linux":
             with contextlib.suppress(OSError, ValueError):  # with a lower hard limit, only children are found
                 resource.setrlimit(_RLIMIT_LOCKS, (self._mark, resource.RLIM_INFINITY))
 
-    def search(self) -> set[Status]:
-        """Return the statuses of the descendants. A dead orphan is reported only once."""
-        statuses: set[Status] = set()
+    def are_running(self) -> bool:
+        """Return whether any is still running after a short wait. Once that has happened, this no longer waits."""
         if sys.platform != "linux":
-            return statuses
-        self._candidates.update(self._list_new_pids())
-        for pid in self._candidates.copy():  # another thread may be searching too
-            if self._is_ignored(pid) or not self._includes(pid):
-                self._candidates.discard(pid)
-                continue
-            status = self._read_status(pid)
-            statuses.add(status)
-            if status is Status.DEAD_ORPHAN:
-                self._candidates.discard(pid)
-                self._dead_orphans.add(pid)
-        return statuses
+            return False
+        deadline = time.monotonic() + self._patience_s
+        while True:
+            self._running = set(filter(self._is_running, {*self._running, *self._list_new_pids()}))
+            if not self._running:
+                return False
+            if time.monotonic() >= deadline:
+                self._patience_s = 0
+                return True
+            time.sleep(_POLL_S)
 
-    def _read_status(self, pid: int) -> Status:
-        with contextlib.suppress(OSError):  # it has been reaped since
-            parent = int(_read_stat(pid)[1])
-            if parent not in (0, os.getpid()) and not self._includes(parent):
-                # If its parent has reaped it and exited in the meantime, this second reading fails.
-                return Status.DEAD_ORPHAN if _read_stat(pid)[0] == b"Z" else Status.ORPHAN
-        return Status.ATTACHED
+    def _is_running(self, pid: int) -> bool:
+        try:
+            return self._includes(pid) and not self._is_ignored(pid) and _read_state(pid) not in (b"X", b"Z")
+        except (IndexError, OSError):  # it has been reaped since
+            return False
 
     def _list_new_pids(self) -> Iterable[int]:
         """Return the IDs that may have been assigned since the last search. Listing all takes milliseconds."""
@@ -92,11 +79,9 @@ class Descendants:
             return range(previous_pid + 1, self._last_pid + 1)
         [list_directory] = _ORIGINALS
         try:
-            pids = {int(name) for name in list_directory("/proc") if name.isdigit()}
+            return {int(name) for name in list_directory("/proc") if name.isdigit()}
         except OSError:
             return []
-        self._dead_orphans.intersection_update(pids)
-        return pids - self._dead_orphans
 
     def _includes(self, pid: int) -> bool:
         try:
@@ -135,6 +120,6 @@ def _read_last_pid() -> int:
         return 0
 
 
-def _read_stat(pid: int) -> list[bytes]:
-    """Return a process's state, the ID of its parent, and further fields. Its name may contain spaces."""
-    return b" ".join(read_fields(f"/proc/{pid}/stat")).rpartition(b")")[2].split()
+def _read_state(pid: int) -> bytes:
+    """Return the letter for a process's state. The name before that may contain spaces."""
+    return b" ".join(read_fields(f"/proc/{pid}/stat")).rpartition(b")")[2].split()[0]

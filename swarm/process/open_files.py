@@ -19,7 +19,7 @@ __all__: list[str] = []
 # A recorder replaces the functions in modules' namespaces with slower wrappers, but not those in a tuple.
 _ORIGINALS: Final = (os.listdir, os.stat)
 _LAST_STANDARD: Final = 2
-BUFFERED_FILES: Final = frozenset({io.BufferedRandom, io.BufferedWriter, io.TextIOWrapper})
+_BUFFERED_FILES: Final = frozenset({io.BufferedRandom, io.BufferedWriter, io.TextIOWrapper})
 
 
 class OpenFile(NamedTuple):
@@ -78,7 +78,7 @@ def find_buffers(descriptor: int | None) -> list[io.IOBase]:
     """Return the file objects that buffer writes to a descriptor. This examines all objects, so it is slow."""
     buffers = []
     for value in gc.get_objects():
-        if type(value) in BUFFERED_FILES:
+        if type(value) in _BUFFERED_FILES:
             with contextlib.suppress(AttributeError, OSError, ValueError):  # it is closed, or has no descriptor
                 if value.fileno() == descriptor:
                     buffers.append(value)

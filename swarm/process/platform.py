@@ -477,18 +477,13 @@ def open_write_counter() -> Iterator[Callable[[], int | None]]:
         os.close(descriptor)
 
 
-def count_written_bytes(*, only_this_thread: bool = False) -> float:
-    """Count what this process and its finished children have written, or only the current thread.
+def count_written_bytes(*, only_main_thread: bool = False) -> float:
+    """Count what this process and its finished children have written, or only its main thread.
 
     If the system does not tell, the result is NaN, which equals no other count.
     """
     try:
-        if only_this_thread and threading.current_thread() is not threading.main_thread():
-            descriptor = _open_for_reading("/proc/thread-self/io")
-            data = os.read(descriptor, 64)
-            os.close(descriptor)
-        else:
-            data = os.pread(_open_counters(os.getpid(), only_this_thread), 64, 0)
+        data = os.pread(_open_counters(os.getpid(), only_main_thread), 64, 0)
     except (FileNotFoundError, PermissionError):
         return math.nan
     except OSError:
@@ -497,15 +492,6 @@ def count_written_bytes(*, only_this_thread: bool = False) -> float:
         _open_counters.cache_clear()
         return math.nan
     return int(data.split()[3])
-
-
-def count_stored_bytes() -> float:
-    """Count the pages that this process and its finished children have left for a disk, in bytes, or return NaN."""
-    try:
-        fields = os.pread(_open_counters(os.getpid(), False), 512, 0).split()
-        return int(fields[11]) - int(fields[13])  # write_bytes and cancelled_write_bytes
-    except (IndexError, OSError, ValueError):
-        return math.nan
 
 
 @functools.cache

@@ -325,19 +325,67 @@ def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(c
     assert "variables have changed: LEVEL If" in messages
 
 
-def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_command(caller):
+UNNAMED = """
+import ctypes, multiprocessing, os, pathlib, subprocess, time
+def run(command):
+    subprocess.run("sh", input=command.encode(), stdout=subprocess.DEVNULL, check=True)
+def make():
+    libc = ctypes.CDLL(None)
+    time.sleep(0.05)  # the clock for files is coarse
+    {}
+    return os.urandom(8).hex()
+with multiprocessing.Pool(2) as pool:
+    pathlib.Path("before").write_text(os.urandom(8).hex())
+    print(pool.apply(make))
+    time.sleep(0.05)
+    pathlib.Path("after").write_text(os.urandom(8).hex())
+"""
+OTHER_OUTPUTS = "Reused calls may have written files elsewhere"
+
+
+@pytest.mark.parametrize(
+    ("effect", "name"),
+    [
+        ("libc.write(file := libc.creat(b'result', 0o644), b'1', 1); libc.close(file)", "result"),
+        ("run('echo 1 | cat > result')", "result"),
+        ("run('(touch result &); until [ -e result ]; do :; done')", "result"),
+        ("run('echo 1 > ../elsewhere/result')", "../elsewhere/result"),
+    ],
+    ids=["compiled", "pipeline", "background", "command line"],
+)
+def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(caller, effect, name):
+    write_files(caller.directory, {"project/main.py": UNNAMED.format(effect), "elsewhere/other": ""})
+    output = caller.directory / "project" / name
+
+    def resume():
+        return caller.run_swarm("--resume", "main.py", "--out=../elsewhere", cwd="project")
+
+    first, second = resume(), resume()
+    assert (second.stdout, OTHER_OUTPUTS in second.stderr) == (first.stdout, True), second.stderr
+    output.write_text("other")
+    third = resume()
+    output.unlink()
+    fourth = resume()
+    assert len({first.stdout, third.stdout, fourth.stdout}) == 3
+    assert output.exists()
+    assert "result was missing" in " ".join(fourth.stderr.split())
+
+
+def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_meanwhile(caller):
     source = """
-        import multiprocessing, os
-        def make(_):
-            return os.system("sh start.sh")
-        print(multiprocessing.Pool(2).map(make, [0]))
+        import multiprocessing, os, pathlib
+        READER, WRITER = os.pipe()
+        with multiprocessing.Pool(2) as pool:
+            result = pool.apply_async(os.read, [READER, 1])
+            pathlib.Path("progress").write_text("started")
+            os.write(WRITER, b".")
+            result.get()
         """
-    write_files(caller.directory, {"start.sh": "(echo text > result &); until [ -s result ]; do :; done; sleep 0.1"})
-    assert caller.run_source(source, "--resume").stdout == "[0]\n"
-    (caller.directory / "result").unlink()
-    messages = " ".join(caller.run_source(source, "--resume").stderr.split())
-    # If the system is slow to reap the job, the pool sees it, and repeats the call.
-    assert "are gone: result If" in messages or (caller.directory / "result").read_text() == "text\n"
+    caller.run_source(source, "--resume")
+    (caller.directory / "progress").unlink()
+    messages = caller.run_source(source, "--resume").stderr
+    assert messages.endswith("Reused the results of 1 of 1 call.\n")
+    assert OTHER_OUTPUTS not in messages
 
 
 @pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
@@ -353,8 +401,7 @@ def test_resuming_does_not_silently_lose_the_file_of_a_job_that_ends_before_its_
 )
 def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(caller, effect, ending):
     source = f"""
-        import ctypes, mmap, multiprocessing, os, pathlib, shutil, sys
-        sys.modules["swarm.dropin.resuming.shared_outputs"]._FREE_S = -60  # as in a large directory
+        import ctypes, mmap, multiprocessing, os, pathlib, shutil
         def make():
             libc = ctypes.CDLL(None)
             {effect}

@@ -47,8 +47,6 @@ class Tracker:
         self.layout: Final = layout
         self.stamps: dict[str, Stamp] = {}
         self.withheld: dict[str, str] = {}
-        #: The number of times that all files have been listed.
-        self.listings = 0
         #: Gets each shared path that the program is about to write.
         self.on_write: Callable[[str], None] = lambda _: None
         self._written: set[str] = set()
@@ -106,7 +104,6 @@ class Tracker:
     def list_all(self) -> set[str]:
         """Update all of ``stamps``, and return the paths that have changed."""
         self._needs_listing = False
-        self.listings += 1
         started_at = time.monotonic()
         listing = Listing(self.layout, self.layout.shared, self.stamps)
         changed = set()

@@ -59,7 +59,7 @@ class HeldFiles:
 
         Args:
             written: The outputs.
-            has_surplus: Some of its writes have no known destination.
+            has_surplus: Its own process has written more than its known outputs explain.
         """
         before = self._versions
         stamp = stamp_open_files()
@@ -68,8 +68,7 @@ class HeldFiles:
             self._stamp = stamp
         self.tails = {}
         for file, version in (before | self._versions).items():
-            may_be_written = has_surplus or version.inode in self._recorder.writes.by_inode
-            if file in self.inherited and not (may_be_written and version != before.get(file)):
+            if file in self.inherited and not (has_surplus and version != before.get(file)):
                 continue
             name = os.fsencode(file.path)
             if file.is_appended:

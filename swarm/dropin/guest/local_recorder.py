@@ -14,8 +14,8 @@ import math
 import os
 import posix  # the functions of os are wrapped
 import stat
-import tempfile
-from collections.abc import Callable, Iterable, Mapping, Sequence
+import sys
+from collections.abc import Callable, Mapping, Sequence
 from threading import get_ident
 from time import thread_time
 from types import FrameType
@@ -28,7 +28,6 @@ from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
 from swarm.dropin.guest.printing import Printing
-from swarm.dropin.guest.write_counter import WriteCounter
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
@@ -55,8 +54,6 @@ _TEMPORARY: Final = "/tmp"  # noqa: S108 -- it is only compared
 _RUNNERS: Final = ("swarm.dropin.guest.own", "swarm.dropin.guest.runner")
 #: After these, a file must be as the calls have left it, so the same call's reads add nothing.
 _OVERWRITING: Final = frozenset({Operation.MOVE, Operation.REPLACE, Operation.TRUNCATE, Operation.WRITE})
-#: These functions discard the file in their last argument.
-_REMOVING: Final = ("os.remove", "os.rename", "os.replace", "os.unlink")
 
 
 class LocalRecorder(FileRecorder):
@@ -71,11 +68,10 @@ class LocalRecorder(FileRecorder):
     Attributes:
         appended: The files that calls have opened for appending.
         databases: The files to which calls have connected with ``sqlite3``.
-        directories: Those that the task has named, and those of its missing paths, which may be prefixes.
         printing: Their output.
-        writes: The count of their writes.
         initial_sizes: The files to which the task may append, each with its size before that.
         has_commands: The task has run one.
+        shares_stdout: One of those has had this process's standard output.
     """
 
     def __init__(
@@ -85,16 +81,11 @@ class LocalRecorder(FileRecorder):
         self.is_supervised: Final = is_supervised
         self.appended: Final[set[bytes]] = set()
         self.databases: Final[set[str]] = set()
-        self.directories: Final[set[str]] = set()
         self.initial_sizes: Final[dict[bytes, int]] = {}
         self.has_commands = False
-        self.writes: Final = WriteCounter(budget)
+        self.shares_stdout = False
         #: The files that the task has changed, but that are not its outputs, such as bytecode.
         self._changed: Final[set[bytes]] = set()
-        #: The files that it has created through Python, and has not removed in that way.
-        self._created: Final[set[str]] = set()
-        #: The files whose writes are counted as they happen, because their sizes say nothing about those.
-        self._measured: Final[set[str]] = set()
         self.printing: Final = Printing(budget)
         self.observations: Final = Observations(budget, started_ns, save)
         self._budget: Final = budget
@@ -138,28 +129,15 @@ class LocalRecorder(FileRecorder):
         hooks = Hooks(self, _is_program)
         hooks.install(is_remote=is_remote)
         self._budget.on_spent.append(hooks.remove)
-        self.writes.install()
         self.printing.install()
         # pickle looks the function up in posix.
-        os.write = posix.write = Announcer(os.write, self.printing.note_direct_write, self.writes.add_write)
-        closer = vars(tempfile)["_TemporaryFileCloser"]  # it holds the original os.unlink
-        watch_method(closer, "cleanup" if hasattr(closer, "cleanup") else "close", self._on_temporary_close)
-
-    def wrap(self, name: str, function: Any) -> Any:
-        if name == "io.open":
-            return Announcer(function, functools.partial(self._on_audited, name), self.writes.watch_file)
-        if name == "os.system":
-            return Announcer(function, functools.partial(self._observe, self._on_system), self.writes.note_command_end)
-        if name == "_sqlite3.connect":
-            function = self.writes.watch_sqlite(function)
-        return super().wrap(name, function)
+        os.write = posix.write = Announcer(os.write, self.printing.note_direct_write)
 
     def start_task(self, task: TaskKey) -> None:
         self._task = task
-        self.directories.clear()
         self._changed.clear()
-        self._created.clear()
         self.has_commands = False
+        self.shares_stdout = False
         self._forget_events()
 
     def end_task(self) -> dict[bytes, Identity]:
@@ -170,22 +148,10 @@ class LocalRecorder(FileRecorder):
         self.observations.digest_inputs()
         return {path: identify(path, math.inf) for path in list(written)}
 
-    def count_surplus(self, written: Iterable[bytes]) -> float:
-        """Return how much more the task has written than its known outputs explain. Call this once."""
-        if self.has_commands and not all(posix.access(path, os.F_OK) for path in list(self._created)):
-            return math.nan  # a command can move a file anywhere without a write
-        unknown_bytes = self.writes.count_unknown() - self.printing.written_bytes
-        if not unknown_bytes:
-            return 0
-        for path in self._changed.union(written):
-            self._count_version(path)
-        return unknown_bytes - self.writes.compiled_bytes
-
-    def list_directories(self, written: Iterable[bytes]) -> set[str]:
-        """Return the directories in which the task may have further outputs."""
-        directories = self.directories.union(os.fsdecode(os.path.dirname(path)) for path in written)
-        directories -= {"/", "/dev", *self._skipped_trees}
-        return set(map(os.path.realpath, {*directories, self.observations.directory, os.curdir}))
+    def measure_outputs(self, written: Mapping[bytes, Identity]) -> int:
+        """Return the size of the files that the task has written, and of what it has appended."""
+        versions = {**{path: identify(path, math.inf) for path in self._changed}, **written}
+        return sum(max(0, one.size_bytes - self.initial_sizes.get(path, 0)) for path, one in versions.items())
 
     def start_call(self, index: int, call: Sequence[object]) -> None:
         if not self._budget.is_spent:
@@ -237,8 +203,6 @@ class LocalRecorder(FileRecorder):
             flags = args[2]
             if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
                 flags = os.O_WRONLY | os.O_APPEND
-            elif flags & os.O_TRUNC:
-                self._observe(self._note_removal, args[0])
             elif flags & os.O_EXCL and b".pyc." in (name := os.fsencode(args[0])):  # an import removes the last suffix
                 self._changed.add(name.rpartition(b".")[0])
             args = (os.fspath(args[0]), None, flags)
@@ -258,27 +222,10 @@ class LocalRecorder(FileRecorder):
         self._budget.exhaust()
 
     def _on_audited(self, name: str, /, *args: Any, **options: Any) -> None:
-        if args and name in _REMOVING:
-            self._observe(self._note_removal, args[-1], options.get("dir_fd"))
-        elif name == "os.open" and options.get("dir_fd") is not None and args[1] & os.O_ACCMODE:
-            args = (_locate(args[0], options.pop("dir_fd")), *args[1:])
+        if name == "os.open" and options.get("dir_fd") is not None and args[1] & os.O_ACCMODE:
+            directory = find_descriptor_path(options.pop("dir_fd"))
+            args = (os.path.join(directory, os.fsdecode(args[0])), *args[1:])
         super()._on_audited(name, *args, **options)
-
-    def _on_temporary_close(self, closer: Any) -> None:
-        if closer.delete:
-            self._observe(self._note_removal, closer.name)
-
-    def _note_removal(self, file: Any, directory: int | None = None) -> None:
-        """Count a file that is about to lose its content, if the task has written that."""
-        path = _locate(file, directory)
-        self._created.discard(path)
-        is_changed = path in self._named and self._named[path] != identify(os.fsencode(path), math.inf)
-        if is_changed or self._has_written(path) or find_root(path, self._temporary):
-            self._count_version(os.fsencode(self._resolve(path)))
-
-    def _count_version(self, path: bytes) -> None:
-        if path not in self.initial_sizes and os.fsdecode(path) not in self._measured:
-            self.writes.add_version(identify(path, math.inf))
 
     def _observe(self, method: Callable[..., None], /, *args: Any, **options: Any) -> None:
         if self._index is None or (thread := get_ident()) in self._busy:
@@ -304,9 +251,9 @@ class LocalRecorder(FileRecorder):
 
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
         self.has_commands = True
+        self.shares_stdout |= options.get("stdout") in (None, 1, sys.stdout, sys.__stdout__)
         if options.get("cwd"):
             directory = os.path.abspath(os.fsdecode(options["cwd"]))
-            self.directories.add(directory)
             self._working_directories.add(directory)
             self._note_named(directory, is_opened=True)
         super()._on_command(_process, args, *others, **options)
@@ -345,11 +292,6 @@ class LocalRecorder(FileRecorder):
             self._temporary.append(path)
         if operation is Operation.CONNECT and not path.endswith("-journal"):  # see HeldFiles
             self.databases.add(self._resolve(path))
-            self._measured.add(self._resolve(path))
-        if operation in (Operation.CREATE, Operation.REPLACE):
-            self._created.add(path)
-        elif operation is Operation.MOVE:
-            self._created.discard(path)
         if operation in _OVERWRITING:
             self._overwritten.add(path)
         self._add_write(operation, path)
@@ -419,8 +361,6 @@ class LocalRecorder(FileRecorder):
             kind = "status" if Commands.USING_TIMES in self.commands else "operand"
         for path, before in named.items():
             after = identify(os.fsencode(path), math.inf)
-            if after.size_bytes < 0:
-                self.directories.add(path if after == NOT_A_FILE else os.path.dirname(path))
             if after == NOT_A_FILE or (before is None and after == ABSENT) or self._has_written(path):
                 continue
             if after != before:
@@ -464,12 +404,6 @@ class LocalRecorder(FileRecorder):
         if real is None:
             real = self._real_directories[directory] = os.path.realpath(f"{directory}/").rstrip("/")
         return f"{real}/{name}"
-
-
-def _locate(file: Any, directory: int | None = None) -> str:
-    """Return the absolute form of a path, which may be relative to a descriptor."""
-    base = "" if directory is None else find_descriptor_path(directory)
-    return os.path.abspath(os.path.join(base, os.fsdecode(file)))
 
 
 def _is_internal(frame: FrameType) -> bool:

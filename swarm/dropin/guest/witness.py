@@ -10,15 +10,17 @@ import os
 import resource
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from time import thread_time, time_ns
+from time import thread_time
 from typing import Final
 
+from msgspec.structs import replace
+
+from swarm.dropin.forks import count_without_keepers, is_keeper
 from swarm.dropin.guest.budget import Budget
 from swarm.dropin.guest.held_files import HeldFiles
 from swarm.dropin.guest.local_recorder import LocalRecorder, is_user_path
 from swarm.dropin.resuming.records import (
     Begun,
-    Found,
     Identity,
     Opened,
     Record,
@@ -28,11 +30,11 @@ from swarm.dropin.resuming.records import (
     observe,
     open_writer,
 )
-from swarm.dropin.resuming.unnamed_outputs import OutputSearch
 from swarm.functions.file_events import READING, Operation
 from swarm.functions.wrappers import watch_method
+from swarm.process.descendants import Descendants
 from swarm.process.open_files import has_unnamed_shared_memory
-from swarm.process.platform import count_stored_bytes, count_written_bytes
+from swarm.process.platform import count_written_bytes, read_fields
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
 __all__: list[str] = []
@@ -41,9 +43,6 @@ __all__: list[str] = []
 _FREE_S: Final = 0.1
 #: Creating a semaphore writes this much. The import of joblib does that to test whether it can.
 _SEMAPHORE_BYTES: Final = 32
-#: The kernel's count of stored bytes includes the file system's own data, for a task and for each of its files.
-_TASK_OVERHEAD_BYTES: Final = 1_000_000
-_FILE_OVERHEAD_BYTES: Final = 32_768
 
 
 class Witness:
@@ -60,6 +59,7 @@ class Witness:
     Attributes:
         budget: Once it is spent, only appends are noted, and no further task can be reused.
         written: The files that the last task has written.
+        is_opaque: ``Witnessed.is_opaque`` for that task.
     """
 
     def __init__(
@@ -73,6 +73,7 @@ class Witness:
     ) -> None:
         self.budget: Final = Budget(math.inf if is_resumed or is_remote else _FREE_S)
         self.written: list[bytes] = []
+        self.is_opaque = False
         self._is_remote: Final = is_remote
         self._journal: Final = open_writer(journal)
         self.files: Final = LocalRecorder(self.budget, started_ns, self._journal.append, is_supervised=is_supervised)
@@ -80,13 +81,12 @@ class Witness:
         self._allowance: Final = Allowance(os.fsdecode(journal))
         self._held: Final = HeldFiles(self.files, journal, started_ns)
         self._printing: Final = self.files.printing
-        self._search: Final = OutputSearch(is_resumed=is_resumed)
-        self._started_ns = 0
-        self._has_counter: Final = not math.isnan(count_written_bytes())
+        self._descendants: Final = None if is_supervised else Descendants(is_ignored=_writes_no_files)
         #: The kernel's counts before the task.
-        self._mapped_bytes = 0.0
-        self._stored_bytes = 0.0
-        self._major_faults = 0
+        self._written_bytes = 0.0
+        self._own_bytes = 0.0
+        self._usage = resource.getrusage(resource.RUSAGE_SELF)
+        self._has_background_job = False
         self._module_count = 0
         self._shares_memory = not is_remote and has_unnamed_shared_memory()
         self.files.install(is_remote=is_remote)
@@ -99,14 +99,12 @@ class Witness:
         if self._is_remote:
             self._journal.append(Begun(task))
         if not self.budget.is_spent:
-            self._started_ns = time_ns()
             self._held.start_task()
             self._printing.start_task()
             self._module_count = len(sys.modules)
-            self.files.writes.start_task()
-            self._mapped_bytes = _count_mapped_bytes()
-            self._stored_bytes = count_stored_bytes()
-            self._major_faults = _count_major_faults()
+            self._written_bytes = self._count_written()
+            self._own_bytes = self._count_own()
+            self._usage = resource.getrusage(resource.RUSAGE_SELF)
             self.budget.spend(thread_time() - started_at)
 
     def end_task(self, values: bytes | None = None) -> None:
@@ -120,43 +118,34 @@ class Witness:
         self.written = list(written)
         read = self.files.observations
         is_abandoned = self.budget.is_spent
-        found: Found = {}
-        has_found_all = True
-        surplus_bytes = 0.0
         objection = None
+        # A job that an earlier task has left may have worked for this one.
+        had_background_job = self._has_background_job
         try:
             if not is_abandoned:
-                surplus_bytes = self._count_surplus(written)
-                objection = self._find_objection(written, values or b"", has_surplus=bool(surplus_bytes))
-            if not (is_abandoned or objection):
-                searched_at = thread_time()
-                found, has_found_all = self._find_unnamed(written, has_surplus=bool(surplus_bytes))
-                started_at += thread_time() - searched_at  # the search has its own limit
+                self._has_background_job = self._descendants is not None and self._descendants.are_running()
+                objection = self._find_objection(written, values or b"")
         except OSError as exc:
             objection = f"their files could not be examined ({exc.strerror})"
-        if not (self._has_counter or self.files.has_commands):  # macOS has only the search
-            surplus_bytes = 0
         output = None
         if not (is_abandoned or objection):
             output = {} if self._is_remote else self._printing.output
-        records: list[Record] = [
-            Witnessed(
-                task,
-                read.lasting,
-                written,
-                output,
-                is_abandoned,
-                read.own,
-                self._held.tails,
-                objection,
-                found,
-                has_found_all,
-                self._held.list_databases(written),
-                surplus_bytes,
-                self._list_uncounted_appends(written),
-                self.files.writes.has_background_job,
-            )
-        ]
+        record = Witnessed(
+            task,
+            read.lasting,
+            written,
+            output,
+            is_abandoned,
+            read.own,
+            self._held.tails,
+            objection,
+            databases=self._held.list_databases(written),
+            has_background_job=had_background_job or self._has_background_job,
+        )
+        if output is not None and not self.files.is_supervised:
+            record = self._add_untraced_writes(record)
+        self.is_opaque = record.is_opaque
+        records: list[Record] = [record]
         if values is not None and output is not None:
             records.insert(0, Returned(task, values))
         if self._journal.append(*records):
@@ -192,8 +181,11 @@ class Witness:
         finally:
             self.end_call()
 
-    def _find_objection(self, written: dict[bytes, Identity], values: bytes, *, has_surplus: bool) -> str | None:
+    def _find_objection(self, written: dict[bytes, Identity], values: bytes) -> str | None:
         """Complete a task's outputs, and return the reason why it cannot be reused, if there is one."""
+        has_surplus = not self.files.is_supervised and self._count_surplus(written) != 0
+        if has_surplus and self.files.has_commands:  # those get neither this process's files nor its C streams
+            has_surplus = self._count_own() - self._own_bytes != self._printing.written_bytes
         if objection := self._held.end_task(written, has_surplus=has_surplus):
             return objection
         if self._shares_memory:
@@ -204,44 +196,44 @@ class Witness:
             return f"the journals had reached their limit; see {LIMIT_VARIABLE}"
         return self._printing.find_objection(has_surplus=has_surplus)
 
-    def _find_unnamed(self, written: dict[bytes, Identity], *, has_surplus: bool) -> tuple[Found, bool]:
-        if self.files.is_supervised:
-            return {}, True
-        # A little mapped data looks like the file system's overhead, but mapping a new file also causes a major fault.
-        if _count_major_faults() > self._major_faults and count_stored_bytes() > self._stored_bytes:
-            has_surplus = True
-        if not (has_surplus or self.files.has_commands):
-            return {}, True
-        return self._search.search(self.files.list_directories(written), self._started_ns, has_surplus=has_surplus)
+    def _add_untraced_writes(self, record: Witnessed) -> Witnessed:
+        """Complete a record with what the kernel's counts say about outputs that the task has not named."""
+        surplus_bytes = self._count_surplus(record.written)
+        usage = resource.getrusage(resource.RUSAGE_SELF)
+        # Mapping a new file needs no write, but causes a major fault.
+        has_mapped = usage.ru_majflt > self._usage.ru_majflt and usage.ru_oublock > self._usage.ru_oublock
+        # The program lists neither what a command has printed, nor the outputs of another machine.
+        is_unlisted = (self.files.shares_stdout or self._is_remote) and not surplus_bytes <= 0
+        return replace(
+            record,
+            surplus_bytes=math.nan if is_unlisted or record.has_background_job else 0,
+            is_opaque=self.files.has_commands or surplus_bytes != 0 or has_mapped,
+            may_have_other_outputs=self.files.has_commands or surplus_bytes > 0,
+        )
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:
-        if self.files.is_supervised:
-            return 0
-        sizes = [*(version.size_bytes for version in written.values()), *self.files.initial_sizes.values()]
-        limit_bytes = sum(sizes) + len(sizes) * _FILE_OVERHEAD_BYTES + _TASK_OVERHEAD_BYTES
-        if _count_mapped_bytes() - self._mapped_bytes > limit_bytes:
-            return math.nan
-        surplus_bytes = self.files.count_surplus(written)
+        """Return how much more the task has written than it has printed and its outputs hold, or NaN on macOS."""
+        surplus_bytes = self._count_written() - self._written_bytes - self._printing.written_bytes
+        if surplus_bytes:
+            surplus_bytes -= self.files.measure_outputs(written)
         if surplus_bytes == _SEMAPHORE_BYTES and len(sys.modules) > self._module_count:
             return 0
         return surplus_bytes
 
-    def _list_uncounted_appends(self, written: dict[bytes, Identity]) -> dict[bytes, int]:
-        sizes = self.files.initial_sizes
-        counted = self.files.writes.by_inode
-        return {path: sizes[path] for path in sizes.keys() & written if written[path].inode not in counted}
+    def _count_written(self) -> float:
+        return count_without_keepers() - self._journal.written_bytes
+
+    def _count_own(self) -> float:
+        """Count what the calls' thread has written, which excludes their commands."""
+        return count_written_bytes(only_main_thread=True) - self._journal.written_bytes
 
     def _note_shared_memory(self, *_args: object, **_options: object) -> None:
         self._shares_memory = True
 
 
-def _count_mapped_bytes() -> float:
-    """Return roughly how much has reached a disk without a write, as through ``mmap``."""
-    return count_stored_bytes() - count_written_bytes()
-
-
-def _count_major_faults() -> int:
-    return sum(resource.getrusage(who).ru_majflt for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+def _writes_no_files(pid: int) -> bool:
+    """Return whether a process is a keeper, or the resource tracker that creating a lock can start."""
+    return is_keeper(pid) or b"multiprocessing.resource_tracker" in b"".join(read_fields(f"/proc/{pid}/cmdline"))
 
 
 @functools.cache

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import functools
 import itertools
-import math
 import multiprocessing
 import os
 import pickle
 import pkgutil
+import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -188,15 +188,17 @@ class OwnLane(ProcessLane):
             self._finish(group, key, finish, reply)
 
     def _finish(self, group: Group, key: TaskKey | None, finish: Finish, reply: Reply | BaseException) -> None:
-        self._sent_ns.pop(group, None)
+        sent_ns = self._sent_ns.pop(group, time.time_ns())
         if isinstance(reply, BaseException):
             finish(reply)
             return
-        values, took_s, has_appended, written, has_commands = reply
+        values, took_s, has_appended, written, has_commands, is_opaque = reply
         if has_commands:
             self._recorder.runs.note_commands()
         self.has_appended |= has_appended
-        self._recorder.note_own_result(min(self._sent_ns.copy().values(), default=math.inf))
+        self._recorder.note_result()
+        running_since_ns = min(self._sent_ns.copy().values(), default=sys.maxsize)
+        self._recorder.runs.survey.note_result(sent_ns, running_since_ns, is_opaque=is_opaque)
         if shared := group.calls[0].shared:
             values = self._finish_shared(group, key, shared, values)
         entries = values[: group.count] if group.calls[0].is_prepared else [values]

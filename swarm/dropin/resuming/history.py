@@ -207,19 +207,10 @@ class History:
         self.opened.clear()
         self._save(events)
 
-    def note_versions(self, stamps: Mapping[str, Stamp | None]) -> None:
-        """Tell later runs of changes between two submissions, unless the program or a worker writes those paths.
-
-        Local calls may still be writing the files, so they are not digested.
-        """
-        events = []
-        for name, stamp in stamps.items():
-            path = os.fsencode(name)
-            known = self._by_path.get(path)
-            if path not in self._own and not (known and is_call(known[-1].author)):
-                events.append(self._create(path, OUTSIDE, _identify_stamp(stamp)))
-        if events:
-            self._journal.add(Changed(events))
+    def has_author(self, path: bytes) -> bool:
+        """Return whether the program or a worker's call writes a file. This does not need the lock."""
+        events = self._by_path.get(path)
+        return path in self._own or bool(events and is_call(events[-1].author))
 
     def close(self) -> None:
         """Record the last versions of the program's own files."""

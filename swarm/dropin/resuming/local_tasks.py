@@ -15,22 +15,23 @@ from typing import Final
 
 import attrs
 
-from swarm.content.file_archive import TAIL_BYTES, digest_tail
+from swarm.content.file_archive import digest_tail
 from swarm.dropin.resuming.contents import Contents
 from swarm.dropin.resuming.records import (
     ABSENT,
+    ANY_FILE,
     CONTENT_KINDS,
     FILE_KINDS,
     NOT_A_FILE,
     Changed,
     Event,
-    Found,
     Identity,
     Observation,
     Opened,
     Record,
     Reused,
     Started,
+    Surveyed,
     TaskKey,
     Witnessed,
     identify,
@@ -91,11 +92,11 @@ class LocalTasks:
         self.touched: Final[set[bytes]] = set()
         #: The first ``Witnessed.tails`` of each job. Any of its tasks may have appended to these files.
         self._tails: Final[dict[str, dict[bytes, tuple[int, bytes]]]] = collections.defaultdict(dict)
-        #: The last versions in each job's ``Witnessed.found``, and the files that no longer have those.
-        self._found: Final[dict[str, Found]] = collections.defaultdict(dict)
-        self._lost: Final[dict[str, set[bytes]]] = {}
-        #: The records of each job that have a surplus of written bytes.
-        self._with_surplus: Final[dict[str, list[Witnessed]]] = collections.defaultdict(list)
+        #: The last versions that the listings have found, by the run, and by whether they count for opaque tasks.
+        self._listed: Final[dict[tuple[int, bool], dict[bytes, Identity]]] = collections.defaultdict(dict)
+        #: A file that no longer has such a version, with the same keys.
+        self._lost: Final[dict[tuple[int, bool], bytes | None]] = {}
+        self._unverified: Final[set[TaskKey]] = set()
         self._ended_ns: Final = ended_ns
         self._contents: Final = contents
         self._read: Final[dict[str, list[Observation]]] = collections.defaultdict(list)
@@ -123,10 +124,9 @@ class LocalTasks:
                 self._reused_in[record.task, record.index] = run
             elif isinstance(record, Changed):
                 self._add_returned(record.events)
-        self._unverified: Final[set[TaskKey]] = set()
-        for job, tasks in self._with_surplus.items():
-            if os.environ.get(_UNVERIFIED_VARIABLE) != "1" and not self._is_balanced(job):
-                self._unverified.update(one.task for one in tasks)
+            elif isinstance(record, Surveyed):
+                self._listed[run, False].update(record.shared)
+                self._listed[run, True].update(record.versions | record.shared)
         for path in set(self.appended.values()):
             with contextlib.suppress(OSError):
                 if self._is_intact(path, run):
@@ -158,6 +158,9 @@ class LocalTasks:
 
     def has_databases(self, task: TaskKey) -> bool:
         return task in self._tasks and bool(self._tasks[task][0].databases)
+
+    def may_have_other_outputs(self, task: TaskKey) -> bool:
+        return self._tasks[task][0].may_have_other_outputs
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
@@ -232,9 +235,9 @@ class LocalTasks:
         read = self._read[record.task[0]]
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
-        self._found[record.task[0]].update(record.found)
-        if record.surplus_bytes:
-            self._with_surplus[record.task[0]].append(record)
+        has_unlisted_outputs = record.surplus_bytes or record.found or not record.has_found_all
+        if has_unlisted_outputs and os.environ.get(_UNVERIFIED_VARIABLE) != "1":
+            self._unverified.add(record.task)
         for path, tail in record.tails.items():
             if tail[0]:
                 self._tails[record.task[0]].setdefault(path, tail)
@@ -270,31 +273,16 @@ class LocalTasks:
         return next(lost, None)
 
     def _find_lost(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
-        """Return a file that a task may have written without naming it, and that has not only grown since."""
-        record = self._tasks[task][0]
-        job = task[0]
-        if record.has_found_all and not record.found:
-            return None
-        if job not in self._lost:
-            found = self._found[job]
-            # The program writes these itself, and reading one would release its locks on it.
-            paths = found.keys() - {os.fsencode(file.path) for file in list_writable_files()}
-            unnamed = (path for path in paths if not self.has_author(path))
-            self._lost[job] = {path for path in unnamed if not (_is_kept(path, *found[path]) or is_ignored(path))}
-        lost = self._lost[job]
-        return next(iter(lost.intersection(record.found) if record.has_found_all else lost), None)
-
-    def _is_balanced(self, job: str) -> bool:
-        """Return whether a job's unnamed outputs and its commands' appends are exactly as large as its surplus."""
-        tasks = self._with_surplus[job]
-        sizes: dict[bytes, list[int]] = collections.defaultdict(list)
-        for task in tasks:
-            for path, size_bytes in task.initial_sizes.items():
-                sizes[path] += (size_bytes, task.written[path].size_bytes)
-        for path, (version, _) in self._found[job].items():
-            if not self.has_author(path):
-                sizes[path] += (0, version.size_bytes)
-        return sum(task.surplus_bytes for task in tasks) == sum(max(one) - min(one) for one in sizes.values())
+        """Return a file that a task may have written without naming it, and that is gone or has been overwritten."""
+        record, run, _ = self._tasks[task]
+        key = (run, record.is_opaque)
+        if key not in self._lost:
+            changed = (path for path, version in self._listed[key].items() if not _is_kept(path, version))
+            lost = set(itertools.filterfalse(self.has_author, changed))
+            if lost:  # the program writes these itself
+                lost -= {os.fsencode(file.path) for file in list_writable_files()}
+            self._lost[key] = next(itertools.filterfalse(is_ignored, sorted(lost)), None)
+        return self._lost[key]
 
     def has_author(self, path: bytes) -> bool:
         """Return whether a file is a recorded output, or belongs to a recorded database or temporary directory."""
@@ -342,12 +330,12 @@ class LocalTasks:
         return present.matches(output.identity)
 
 
-def _is_kept(path: bytes, version: Identity, end: bytes) -> bool:
-    """Return whether a file still has a version, or has only grown."""
+def _is_kept(path: bytes, version: Identity) -> bool:
+    """Return whether a file still has a version. It is not read, because that would release the program's locks."""
     present = identify(path, math.inf)
-    if present.size_bytes == version.size_bytes > TAIL_BYTES:  # its start may have been overwritten
-        return present.has_stamp(version)
-    return _has_tail(path, (version.size_bytes, end))
+    if version == ANY_FILE:
+        return present != ABSENT
+    return (present.size_bytes, present.modified_ns) == (version.size_bytes, version.modified_ns)
 
 
 def _has_tail(path: bytes, tail: tuple[int, bytes] | None) -> bool:

@@ -83,8 +83,8 @@ ABSENT: Final = Identity(-1)
 NOT_A_FILE: Final = Identity(-2)
 #: A tree has this identity if it has more than ``_MAX_TREE`` members.
 TOO_LARGE: Final = Identity(-3)
-#: Some files, each with its version and the digest of its end.
-Found = dict[bytes, tuple[Identity, bytes]]
+#: A file must only exist to have this version.
+ANY_FILE: Final = Identity(-4)
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -217,18 +217,21 @@ class Witnessed(_Record, frozen=True):
     tails: dict[bytes, tuple[int, bytes]] = {}
     #: The reason why its calls must run again, for a notice. It then has no output.
     objection: str | None = None
-    #: The further files that it may have written. See ``unnamed_outputs``.
-    found: Found = {}
-    #: There was time to find all of those. Otherwise, it may have written any that its job has found.
+    #: Only version 0.6.0 searched for each task's unnamed outputs, and noted whether it had time to find them all.
+    found: dict[bytes, tuple[Identity, bytes]] = {}
     has_found_all: bool = True
     #: The written files that are SQLite databases, and that its run has changed.
     databases: list[bytes] = []
-    #: What it has written beyond its known outputs, or NaN if that is unknown. See ``write_counter``.
+    #: What it has written beyond its known outputs, if no listing can show where, or NaN if that is unknown.
     surplus_bytes: float = 0
-    #: The written files to which it may have appended some of that, each with its earlier size.
+    #: Only version 0.6.0 recorded the earlier sizes of the files to which commands had appended.
     initial_sizes: dict[bytes, int] = {}
     #: Its surplus is unknown because a process was running in the background.
     has_background_job: bool = False
+    #: Its known outputs do not explain its writes, so any file that ``survey`` has found may be its output.
+    is_opaque: bool = False
+    #: It has run a command, or written more than those outputs hold, so it may also have outputs elsewhere.
+    may_have_other_outputs: bool = False
 
 
 class Returned(_Record, frozen=True):
@@ -252,13 +255,17 @@ class Reused(_Record, frozen=True):
 
 
 class Surveyed(_Record, frozen=True):
-    """What the program's search of its working directory has found since its previous one. See ``survey``."""
+    """What the program's listing has found since its previous one. See ``survey``."""
 
-    #: The files that were moved, linked or created without a write, and the earlier ones that no longer exist.
+    #: The files that have changed for the first time, and the earlier ones that no longer exist.
     appeared: list[bytes]
     gone: list[bytes]
     #: The inodes of the directories that are new or have been replaced.
     inodes: dict[bytes, int]
+    #: The changed files as finished calls may have left them.
+    versions: dict[bytes, Identity] = {}
+    #: The same for the paths in ``--files``, which count for every local call.
+    shared: dict[bytes, Identity] = {}
 
 
 Record = (
@@ -282,8 +289,8 @@ Record = (
 _RECORDS: Final = msgspec.msgpack.Decoder(Record)
 
 
-def append_record(descriptor: int, *records: Record | Begun) -> None:
-    """Append records in one write, because several processes share the file."""
+def append_record(descriptor: int, *records: Record | Begun) -> int:
+    """Append records in one write, because several processes share the file. Return their size."""
     pieces: list[bytes] = []
     for record in records:
         encoded = msgspec.msgpack.encode(record)
@@ -291,6 +298,7 @@ def append_record(descriptor: int, *records: Record | Begun) -> None:
     data = b"".join(pieces)
     if os.write(descriptor, data) < len(data):
         raise OSError("the disk is full")
+    return len(data)
 
 
 def read_records(file: BinaryIO) -> Iterator[Record]:
@@ -354,6 +362,7 @@ class JournalWriter:
     """A process's connection to the program's journal."""
 
     def __init__(self, path: bytes) -> None:
+        self.written_bytes = 0
         self._path: Final = path
         self._descriptor = -1
         self._status: os.stat_result | None = None
@@ -363,7 +372,7 @@ class JournalWriter:
             if not self._is_open():
                 self._descriptor = os.open(self._path, os.O_WRONLY | os.O_APPEND)
                 self._status = os.fstat(self._descriptor)
-            append_record(self._descriptor, *records)
+            self.written_bytes += append_record(self._descriptor, *records)
         except OSError:  # a task without its record is not reused
             return False
         return True

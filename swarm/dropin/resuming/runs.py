@@ -134,7 +134,7 @@ class Runs:
         self.history: Final = History(self.journal, run, STARTED_NS, is_resumed=is_resumed)
         ended_ns = min(self.journal.ended_ns, STARTED_NS)
         self.local_tasks: Final = LocalTasks(self.journal.records, ended_ns, self.history.contents)
-        self.survey: Final = Survey(self.journal, _DIRECTORY, self._pauses, is_resumed=is_resumed)
+        self.survey: Final = Survey(self.journal, _DIRECTORY, self._pauses, self.history.has_author)
         self.journal.records = []
 
     @property
@@ -165,7 +165,6 @@ class Runs:
 
     def note_commands(self) -> None:
         """Note that local calls have run commands, whose use of variables and code is not observed."""
-        self.survey.note_commands()
         if not self._has_commands:
             self._has_commands = True
             self.journal.add(RanCommands(digest_for_commands()))

@@ -1,39 +1,53 @@
-"""The program's own search of its working directory, for changes that none of the kernel's counters shows.
+"""The program's listing of the files that change while local calls run.
 
-Compiled code can move, link or create a file without a write, and so can the program or its user. Such a file has no
-known author, so a resumed run names it if it has gone, but repeats no call. The search also records the inodes of
-directories, because their times no longer show a move once an entry has been added or removed.
+A command or compiled code can write a file without naming it. Only this listing finds such a file, and it cannot tell
+which call has written it. It covers the working directory, the directories in the command line, and ``--files``.
+
+It also records the inodes of directories, whose times no longer show a move once an entry has been added or removed.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import posix  # a tracker may have wrapped the functions of os
+import sys
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import astuple
+
+from swarm.content.layout import find_root
+from swarm.dropin.files.listing import Listing
+from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 from swarm.dropin.resuming.journal import Journal
-from swarm.dropin.resuming.records import Record, Started, Surveyed
-from swarm.dropin.resuming.unnamed_outputs import OutputSearch
+from swarm.dropin.resuming.records import ANY_FILE, Identity, Record, Started, Surveyed, identify
+from swarm.dropin.resuming.unseen import FILE_CLOCK_NS, iter_changed
+from swarm.errors import ConfigurationError
+from swarm.process.open_files import list_writable_files
 
 __all__: list[str] = []
 
 _INTERVAL_S: Final = 1.0
-#: Each search also checks all the files that have appeared, at about 2 µs each. This keeps that near 1 % of the time.
-_INTERVAL_PER_FILE_S: Final = 0.0002
+#: The listings may take this long besides their share of the run, and longer if calls may have unnamed outputs.
+_FREE_S: Final = 0.05
+_FREE_FOR_OUTPUTS_S: Final = 1.0
+#: Other programs change these all the time.
+_BUSY_DIRECTORIES: Final = frozenset({"/", "/tmp"})  # noqa: S108 -- it is only compared
 
 
 class Survey:
-    """The searches of one run, and what those of the earlier runs have found.
+    """The listings of one run, and what those of the earlier runs have found.
 
     Args:
         journal: It must still have the earlier runs' records.
         directory: The working directory.
         pauses_ns: The pause before each run, including this one.
-        is_resumed: The searches may take longer.
+        has_author: Returns whether the program or a worker's call has written a shared file.
 
     Attributes:
         missing: For each earlier run, the files that appeared in it, and that were gone when this one opened a pool.
@@ -41,7 +55,11 @@ class Survey:
     """
 
     def __init__(
-        self, journal: Journal, directory: str, pauses_ns: Sequence[tuple[int, int]], *, is_resumed: bool
+        self,
+        journal: Journal,
+        directory: str,
+        pauses_ns: Sequence[tuple[int, int]],
+        has_author: Callable[[bytes], bool],
     ) -> None:
         runs = _group_by_run(journal.records)
         self.missing: Final = [_list_missing(records) for records in runs]
@@ -50,53 +68,116 @@ class Survey:
         ]
         self._journal: Final = journal
         self._directory: Final = directory
+        self._has_author: Final = has_author
+        self._trackers: Final[dict[tuple[str, ...], Tracker]] = {}
         self._lock: Final = threading.Lock()
-        # Closing a file would release the program's locks on it, so none is read.
-        self._search: Final = OutputSearch(is_resumed=is_resumed, digest=lambda *_: b"")
-        self._since_ns = time.time_ns()
-        self._searched_at = -math.inf
-        self._commands_until_ns = 0
+        self._created_at: Final = time.monotonic()
+        self._listed_at = -math.inf
+        self._spent_s = 0.0
+        self._took_s = 0.0
+        self._expects_outputs = False
+        #: The period in which calls have run, and that no complete listing has covered.
+        self._since_ns = sys.maxsize
+        self._until_ns = 0
+        #: The start of the oldest task that is still running. A file that has changed since may be temporary.
+        self._running_since_ns = sys.maxsize
         #: What the journal has from this run.
         self._appeared: Final[set[bytes]] = set()
         self._inodes: Final[dict[bytes, int]] = {}
 
-    def note_commands(self) -> None:
-        """Also count the files written so far. A background job that ends before its command leaves no other trace."""
-        self._commands_until_ns = time.time_ns()
+    def watch(self, tracker: Tracker) -> None:
+        """Also list the paths of a pool's ``--files``."""
+        if tracker.layout.writable:
+            self._trackers[tracker.layout.writable] = tracker
+            self._expects_outputs = True
 
-    def note_result(self) -> None:
-        """Search after a local result, in case the program is killed."""
-        if time.monotonic() - self._searched_at > _INTERVAL_S + len(self._appeared) * _INTERVAL_PER_FILE_S:
-            self._record()
+    def note_result(self, sent_ns: int, running_since_ns: int, *, is_opaque: bool) -> None:
+        """List the files now and then, in case of a kill, and before the program can change the last call's outputs.
+
+        Args:
+            sent_ns: The start of the task.
+            running_since_ns: That of the oldest other one that is running, or ``sys.maxsize``.
+            is_opaque: See ``Witnessed``.
+        """
+        with self._lock:
+            self._since_ns = min(self._since_ns, sent_ns)
+            self._until_ns = time.time_ns()
+            self._running_since_ns = running_since_ns
+            self._expects_outputs |= is_opaque
+            is_last = self._expects_outputs and running_since_ns == sys.maxsize
+            interval_s = self._took_s / MAX_TIME_SHARE if is_opaque else _INTERVAL_S
+            if is_last or time.monotonic() - self._listed_at > interval_s:
+                self._record()
 
     def finish(self) -> None:
-        if math.isfinite(self._searched_at):
-            self._record()
-
-    def _record(self) -> None:
-        if not (self._journal.is_recording and self._lock.acquire(blocking=False)):
-            return
-        try:
-            since_ns, self._since_ns = self._since_ns, time.time_ns()
-            found, _ = self._search.search(
-                [self._directory], since_ns, has_surplus=False, written_until_ns=self._commands_until_ns
-            )
-            gone = [path for path in self._appeared if _is_missing(path)]
-            appeared = list(found.keys() - self._appeared)
-            inodes = dict(self._search.inodes.items() - self._inodes.items())
-            if appeared or gone or inodes:
-                self._journal.add(Surveyed(appeared, gone, inodes))
-            self._appeared.symmetric_difference_update([*appeared, *gone])
-            self._inodes.update(inodes)
-        except OSError:  # the program has no free descriptor, and the next search covers this time too
-            pass
-        finally:
-            self._searched_at = time.monotonic()
-            self._lock.release()
+        if self._until_ns:
+            with self._lock:
+                self._record()
 
     def list_lost(self, runs: Iterable[int]) -> set[bytes]:
         """Return the files that appeared in some earlier runs, and that this one has not created again."""
         return {path for run in runs for path in self.missing[run] if _is_missing(path)}
+
+    def _record(self) -> None:
+        started_at = time.monotonic()
+        free_s = _FREE_FOR_OUTPUTS_S if self._expects_outputs else _FREE_S
+        left_s = free_s + (started_at - self._created_at) * MAX_TIME_SHARE - self._spent_s
+        if left_s < 2 * self._took_s or not self._journal.is_recording:
+            return
+        with contextlib.suppress(OSError):  # the program has no free descriptor, so the next listing must cover this
+            record = self._list(started_at + left_s)
+            if any(astuple(record)):
+                self._journal.add(record)
+        self._listed_at = time.monotonic()
+        self._took_s = self._listed_at - started_at
+        self._spent_s += self._took_s
+
+    def _list(self, deadline: float) -> Surveyed:
+        inodes: dict[bytes, int] = {}
+        changed = {}
+        shared = {}
+        if self._since_ns != sys.maxsize:
+            roots = [self._directory, *_list_named_directories()]
+            period_ns = (self._since_ns - FILE_CLOCK_NS, self._until_ns)
+            changed = self._identify(iter_changed(roots, [period_ns], deadline, inodes=inodes))
+            shared = self._identify(self._list_shared_changes())
+        versions = self._select_final(changed)
+        # The clock for files is too coarse to show whether the program has written these just before its calls.
+        versions |= {path: ANY_FILE for path, one in versions.items() if 0 < one.changed_ns <= self._since_ns}
+        if self._since_ns != sys.maxsize and time.monotonic() < deadline:
+            self._since_ns = self._running_since_ns
+        gone = list(filter(_is_missing, self._appeared))
+        appeared = list(changed.keys() - self._appeared)
+        inodes = dict(inodes.items() - self._inodes.items())
+        self._appeared.symmetric_difference_update([*appeared, *gone])
+        self._inodes.update(inodes)
+        return Surveyed(appeared, gone, inodes, versions, self._select_final(shared))
+
+    def _list_shared_changes(self) -> Iterator[bytes]:
+        """Yield the paths in ``--files`` that differ from those at the last submission, including deleted ones."""
+        for roots, tracker in list(self._trackers.items()):
+            before = {path: stamp for path, stamp in tracker.stamps.copy().items() if find_root(path, roots)}
+            with contextlib.suppress(ConfigurationError):  # there are too many, which a resumed run reports itself
+                stamps = Listing(tracker.layout, roots, before).stamps
+                yield from (os.fsencode(path) for path, _ in stamps.items() ^ before.items())
+
+    def _identify(self, paths: Iterable[bytes]) -> dict[bytes, Identity]:
+        """Return the versions of those files that neither the program nor a worker is known to write."""
+        held = {os.fsencode(file.path) for file in list_writable_files()}
+        return {path: identify(path, math.inf) for path in paths if not (path in held or self._has_author(path))}
+
+    def _select_final(self, versions: dict[bytes, Identity]) -> dict[bytes, Identity]:
+        """Return the versions that no running call can have written. The next listing covers the others."""
+        if self._running_since_ns == sys.maxsize:
+            return versions
+        limit_ns = self._running_since_ns - FILE_CLOCK_NS
+        return {path: version for path, version in versions.items() if 0 < version.changed_ns <= limit_ns}
+
+
+def _list_named_directories() -> set[str]:
+    """Return the directories in the command line, including the values of options such as ``--out=results``."""
+    words = {*sys.argv[1:], *(word.partition("=")[2] for word in sys.argv[1:])}
+    return {os.path.realpath(word) for word in words if os.path.isdir(word)} - _BUSY_DIRECTORIES
 
 
 def _group_by_run(records: Iterable[Record]) -> list[list[Surveyed]]:

@@ -55,7 +55,6 @@ def call(way, number):
         case "captured": print(subprocess.check_output(["printf", line], text=True), end="")
         case "silent": subprocess.run(["cp", "main.py", f"copy{number}.txt"]); print(line, end="")
         case "descriptor": os.write(1, line.encode())
-        case "Fortran": ctypes.CDLL(None).write(1, line.encode(), len(line))
         case "C": ctypes.CDLL(None).printf(line.encode()); ctypes.CDLL(None).fflush(None)
     return os.getppid()
 
@@ -102,7 +101,7 @@ os.kill(os.getpid(), 9)
 """
 #: Whether each way's calls can be reused.
 PRINTING = {"buffer": True, "captured": True, "silent": True, "program's log": True}
-PRINTING |= dict.fromkeys(["command", "system", "descriptor", "Fortran", "C", "log"], False)
+PRINTING |= dict.fromkeys(["command", "system", "descriptor", "C", "log"], False)
 WRITING = dict.fromkeys(["kept append", "kept buffer", "kept log", "kept database", "mapped input"], True)
 WRITING |= dict.fromkeys(["initializer", "cached", "memmap", "mapped in C", "database"], False)
 WRITING |= dict.fromkeys(["shared memory", "anonymous"], False)

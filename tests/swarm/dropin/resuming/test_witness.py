@@ -140,7 +140,7 @@ def test_writes_are_recorded(record, tmp_path, call, written):
 
 
 WRITERS = """
-import ctypes, logging, multiprocessing, numpy, socket, sqlite3, ssl, threading
+import ctypes, logging, numpy, threading
 sys.dont_write_bytecode = False
 libc = ctypes.CDLL(None)
 def save(name):
@@ -151,95 +151,50 @@ def in_thread(function, *args):
     thread = threading.Thread(target=function, args=args)
     thread.start()
     thread.join()
-def greet():
-    link, _other = socket.socketpair()
-    link.settimeout(0.01)
-    try:
-        ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).wrap_socket(link, server_hostname="localhost")
-    except TimeoutError:
-        pass
-def run_sql(script):
-    base = sqlite3.connect("base")
-    base.cursor().executescript(script)
-    base.close()
 logging.basicConfig(filename="log")
 """
 KNOWN_WRITES = [
     "print(1); print(2, file=sys.stderr); import helper, joblib",
     "open('new', 'w').write('text'); open('lines', 'a').write('text' * 100); logging.error('text')",
-    "numpy.save('a', numpy.ones(9)); numpy.save('a', numpy.ones(5)); numpy.savez('b', numpy.ones(9))",
+    "numpy.save('a', numpy.ones(9))",
     "numpy.save('c', numpy.ones(9)); os.replace('c.npy', 'd.npy')",
-    "numpy.memmap('mapped', mode='w+', shape=2_000_000)[:] = 1",
-    "subprocess.check_output(['cat'], input='\u00e9', encoding='utf-8')",
-    "subprocess.run(['printf', r'a\\r\\n\\377'], capture_output=True, errors='replace')",
-    "subprocess.check_output(['cat', 'main.py'], bufsize=0); subprocess.check_output(['cat', 'main.py'])",
-    "list(subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE, text=True).stdout)",
-    "cat = subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE); cat.stdout.readline(); cat.communicate()",
-    "subprocess.Popen(['cat', 'main.py'], stdout=subprocess.PIPE).communicate(timeout=60)",
     "from swarm.dropin import forks; forks.call_in_fork(int, forks.DIGEST_LIMITS); time.sleep(0.05)",
-    "pipe = os.popen('cat main.py'); pipe.readline(); pipe.read(); pipe.close()",
-    "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected')",
-    "run_sql('create table if not exists a (b); insert into a values (1)')",
-    "with tempfile.TemporaryFile() as file: file.write(b'text')",
-    "with tempfile.NamedTemporaryFile() as file: os.system(f'cp main.py {file.name}')",
-    "with tempfile.TemporaryDirectory() as top: save(f'{top}/part')",
-    "multiprocessing.SimpleQueue().put(1); greet(); in_thread(greet)",
 ]
 
 
 @pytest.mark.slow
-def test_one_byte_in_an_unknown_file_prevents_reuse_whatever_else_a_call_writes(record, tmp_path_factory, monkeypatch):
-    elsewhere = tmp_path_factory.mktemp("elsewhere")
-    monkeypatch.setenv("FAR", str(elsewhere / "file"))
-    hidden = [
-        "save(os.environ['FAR'])",
-        "in_thread(save, '.hidden')",
-        "subprocess.check_output('tee $FAR', input=b'1', shell=True)",
+def test_only_a_call_with_a_command_or_an_unknown_write_may_have_other_outputs(record):
+    unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
+    calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
+    tasks = load([Started(0, {}), *record(*calls, before=WRITERS)])
+    assert all(tasks.is_complete(("job", number)) for number in range(len(calls)))
+    found = [call for number, call in enumerate(calls) if not tasks.may_have_other_outputs(("job", number))]
+    assert found == KNOWN_WRITES
+
+
+def test_a_command_that_may_have_printed_runs_again(record, monkeypatch):
+    silent = [
+        "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected; echo 1 >> lines')",
+        "subprocess.check_output('cat main.py | wc', shell=True)",
+        "os.popen('echo 1').read()",
+        "os.popen('echo 1; exec >&-; sleep 0.02').read()",
     ]
-    unknown = [f"{known}; {write}" for known in KNOWN_WRITES for write in hidden]
-    unknown += ["libc.write(1, b'1', 1)", f"run_sql('vacuum into \"{elsewhere}/base\"')"]
-    unknown.append("open('part', 'w').write('text'); os.system('mv part $FAR')")
-    calls = [*KNOWN_WRITES, *unknown]
-    records = [Started(0, {}), *record(*calls, before=WRITERS)]
+    calls = [*silent, "os.system('echo 1 > redirected; echo 1')", "subprocess.run(['echo'], stdout=sys.stdout)"]
+    records = [Started(0, {}), *record(*calls)]
     tasks = load(records)
-    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == KNOWN_WRITES
+    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == silent
     last = ("job", len(calls) - 1)
     assert "SWARM_REUSE_UNVERIFIED=1" in tasks.explain_gap(last)
     monkeypatch.setenv("SWARM_REUSE_UNVERIFIED", "1")
     assert load(records).is_complete(last)
 
 
-def test_a_command_that_is_never_awaited_cannot_hide_a_write(record, tmp_path_factory, monkeypatch):
-    monkeypatch.setenv("FAR", str(tmp_path_factory.mktemp("elsewhere") / "file"))
-    calls = [
-        "os.popen('echo 1; exec >&-; sleep 0.02; echo 1 > $FAR').read()",
-        "os.popen('echo 1').read()",
-        "list(os.popen('echo 1'))",
-        "helper = subprocess.Popen('sh', bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE)",
-        "os.write(helper.stdin.fileno(), b'echo 1 > $FAR; echo\\n'); helper.stdout.readline()",
-        "helper.communicate()",
-        "pass",
-        "subprocess.Popen('read line; echo 1 > $FAR', shell=True, stdin=subprocess.PIPE)",
-    ]
-    tasks = load([Started(0, {}), *record(*calls)])
-    assert [number for number in range(len(calls)) if tasks.is_complete(("job", number))] == [1, 2, 6]
-
-
-FINALISED = """
-import gc
-lines = []
-class Reader:
-    def __init__(self):
-        self.cycle = self
-        self.command = subprocess.Popen(["printf", "a\\nb"], stdout=subprocess.PIPE)
-    def __del__(self):
-        lines.extend([self.command.stdout.readline(), self.command.stdout.read()])
-"""
-
-
-def test_a_finaliser_can_read_a_commands_pipe(record, tmp_path):
-    record("gc.collect(); Reader(); gc.collect(); pathlib.Path('data').write_bytes(b''.join(lines))", before=FINALISED)
-    assert (tmp_path / "data").read_text() == "a\nb"
+@pytest.mark.parametrize(
+    "fields", [{"surplus_bytes": 1}, {"found": {b"/result": (Identity(0), b"")}}, {"has_found_all": False}]
+)
+def test_a_call_that_had_unnamed_outputs_under_0_6_runs_again(fields):
+    tasks = load([Started(0, {}), Witnessed(("job", 0), [], {}, {}), Witnessed(("job", 1), [], {}, {}, **fields)])
+    assert [tasks.is_complete(("job", number)) for number in range(2)] == [True, False]
 
 
 JOBS = """
@@ -257,12 +212,13 @@ def finish():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "calls",
     [
-        ["os.system(f'{JOB} &'); finish()"],
-        ["vars(resource).pop('prlimit', None); os.system(f'{JOB} &'); finish()"],
-        ["subprocess.run(f'setsid env -i {JOB} &', shell=True); finish()"],
+        ["os.system(f'{JOB} &')", "finish()"],
+        ["vars(resource).pop('prlimit', None); os.system(f'{JOB} &')", "finish()"],
+        ["subprocess.run(f'setsid env -i {JOB} &', shell=True)", "finish()"],
         ["ctypes.CDLL(None).system(f'{JOB} &'.encode()); time.sleep(0.6)", "finish()"],
         ["multiprocessing.Process(target=time.sleep, args=(60,), daemon=True).start()"],
     ],
@@ -274,6 +230,7 @@ def test_calls_beside_a_background_job_are_not_reused(record, calls):
         assert "left running in the background" in tasks.explain_gap(("job", number))
 
 
+@pytest.mark.slow
 def test_a_background_job_that_has_ended_does_not_count_for_later_calls(record):
     calls = ["os.system(f'{JOB} &')", "finish()", "pass", "time.sleep(0.6)"]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
@@ -293,73 +250,6 @@ def test_threads_and_awaited_processes_are_not_background_jobs(record):
     ]
     tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
     assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == calls
-
-
-@pytest.mark.slow
-def test_unnamed_outputs_in_the_project_are_reused_while_they_exist_and_explain_all_writes(record, tmp_path):
-    calls = ["os.system('echo 1 >> lines')", "os.system('cp main.py ima$1ge')", "save('folder/a'); save('.hidden')"]
-    *records, last = [Started(0, {}), *record(*calls, before=WRITERS)]
-    assert not any(load([*records, last]).is_complete(("job", number)) for number in range(3))
-    tasks = load(records)
-    assert all(tasks.is_complete(("job", number)) for number in range(2))
-    assert find_changes(tasks, 1, 1) == [False]
-    (tmp_path / "image").unlink()
-    assert [find_changes(tasks, number, 1) for number in range(2)] == [[False], [True]]
-
-
-@pytest.mark.parametrize("command", ["touch", "ln data", "ln -s data", "mv data"])
-def test_an_unnamed_output_that_needs_no_write_must_still_exist(record, tmp_path, command):
-    (tmp_path / "step.sh").write_text(f"{command} folder/result")
-    records = [Started(0, {}), *record("os.system('sh step.sh')")]
-    assert load(records).is_complete(("job", 0))
-    assert find_changes(load(records), 0, 1) == [False]
-
-    (tmp_path / "folder/result").unlink()
-
-    assert find_changes(load(records), 0, 1) == [True]
-
-
-MAP = """
-import ctypes, mmap
-def save():
-    descriptor = ctypes.CDLL(None).open(b"folder/result", os.O_CREAT | os.O_RDWR, 0o644)
-    os.ftruncate(descriptor, 4)
-    with mmap.mmap(descriptor, 4) as mapped:
-        mapped[:] = b"text"
-    os.close(descriptor)
-"""
-
-
-def test_a_small_output_that_compiled_code_has_only_mapped_must_still_exist(record, tmp_path):
-    if subprocess.check_output(["stat", "-f", "-c", "%T", tmp_path], text=True).strip() == "tmpfs":
-        pytest.skip("the kernel counts only the pages of a disk")
-    records = [Started(0, {}), *record("save()", before=MAP)]
-    assert load(records).is_complete(("job", 0))
-    assert find_changes(load(records), 0, 1) == [False]
-
-    (tmp_path / "folder/result").unlink()
-
-    assert find_changes(load(records), 0, 1) == [True]
-
-
-def test_the_files_of_a_directory_that_a_command_has_moved_must_still_exist(record, tmp_path):
-    (tmp_path / "batch/inner").mkdir(parents=True)
-    (tmp_path / "batch/inner/part").write_text("text")
-    (tmp_path / "step.sh").write_text("mv batch folder/done")
-    records = [Started(0, {}), *record("os.system('sh step.sh')")]
-    assert find_changes(load(records), 0, 1) == [False]
-
-    (tmp_path / "folder/done/inner/part").unlink()
-
-    assert find_changes(load(records), 0, 1) == [True]
-
-
-def test_a_file_whose_writes_are_counted_behaves_as_usual(record):
-    record(
-        "open('new', 'w').write('text'); assert open('new').read() == 'text'",
-        "file = open('new', 'wb'); file.close(); other = open('data', 'wb')",
-        "try: file.raw.write(b'text')\n    except ValueError: pass\n    else: assert False",
-    )
 
 
 def test_each_task_checks_a_file_again(record):
