@@ -72,11 +72,10 @@ def get_use(key: int) -> Use:
     return Use(key % len(Use))
 
 
-#: These keys stand for the paths that a subprocess may have examined without opening them. A call has the first if it
-#: has run a command, the second if that was a script, and the third if it has read no input of its own.
+#: A call has this key if it has run a command, which may have used the times of its files.
 COMMAND_KEY: Final = build_key(Use.STATUS, b"?")
-SCRIPT_KEY: Final = build_key(Use.LISTED, b"?")
-NO_INPUT_KEY: Final = build_key(Use.READ, b"?")
+#: Up to version 0.6.0, a worker without the supervisor added one of these if a command may have missed a file.
+INCOMPLETE_KEYS: Final = frozenset({build_key(Use.LISTED, b"?"), build_key(Use.READ, b"?")})
 
 
 def list_covering_keys(use: Use, path: bytes) -> tuple[int, int]:

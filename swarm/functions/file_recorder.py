@@ -66,7 +66,7 @@ _REDIRECTIONS: Final = {">": Operation.REPLACE, ">>": Operation.APPEND}
 _READS: Final = frozenset(
     {Operation.READ, Operation.CONNECT, Operation.ENTER, Operation.MOVE, Operation.RUN, Operation.TRUNCATE}
 )
-LISTINGS: Final = frozenset({Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY})
+_LISTINGS: Final = frozenset({Operation.LIST, Operation.SCAN, Operation.REMOVE_DIRECTORY})
 
 
 class Commands(enum.Flag):
@@ -74,7 +74,6 @@ class Commands(enum.Flag):
 
     NONE = 0
     ANY = enum.auto()
-    SCRIPT = enum.auto()
     USING_TIMES = enum.auto()
 
 
@@ -131,7 +130,7 @@ class FileRecorder(abc.ABC):
         self._add_operation(operation, path)
         if operation in _READS:
             self._add_use(Use.READ, path)
-        elif operation in LISTINGS and (package := get_package(next(iter_frames()))) not in _PACKAGE_FINDERS:
+        elif operation in _LISTINGS and (package := get_package(next(iter_frames()))) not in _PACKAGE_FINDERS:
             self._add_use(Use.LISTED, path + MEMBERS)
             if operation is Operation.SCAN and package not in _PATH_MODULES:
                 self._add_use(Use.STATUS, path + MEMBERS)
@@ -265,7 +264,6 @@ class FileRecorder(abc.ABC):
             if path := self._find_path(file):
                 self._add_write(_REDIRECTIONS[redirection], path)
         elif file.lower().endswith(SCRIPT_SUFFIXES) and posix.access(file, os.F_OK):
-            self.commands |= Commands.SCRIPT
             self.note(Operation.READ, file)  # the user may edit it while the command runs
         else:
             self._note_named(file, is_opened=True)

@@ -1,7 +1,7 @@
 """The record of the shared files that each call in a sandbox uses.
 
-The supervisor provides them. Without it, an audit hook sees what Python opens, and inotify sees what anything else
-opens. A process that may have missed something reports no uses, so its calls depend on all shared files.
+The supervisor provides them. Without it, an audit hook sees only what Python opens. A process that may have missed
+something reports no uses, so its calls depend on all shared files.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ import os
 import sys
 import zlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from threading import RLock, get_ident
+from threading import get_ident
 from typing import Any, Final
 
 from swarm.content.environment import MAX_OBSERVATIONS
@@ -24,8 +24,6 @@ from swarm.content.file_uses import (
     MAX_KEYS,
     MAX_PATHS,
     MEMBERS,
-    NO_INPUT_KEY,
-    SCRIPT_KEY,
     CallUses,
     TaskUses,
     Use,
@@ -33,15 +31,11 @@ from swarm.content.file_uses import (
 )
 from swarm.content.layout import Layout, find_root
 from swarm.functions.file_events import FILE_EVENTS, WRITING_FLAGS, Operation
-from swarm.functions.file_recorder import LISTINGS, PATH, UNAUDITED, Commands, FileRecorder, find_functions
-from swarm.functions.inotify import MAX_WATCHES, WATCHES_VARIABLE, OpenWatcher
+from swarm.functions.file_recorder import PATH, UNAUDITED, Commands, FileRecorder, find_functions
 from swarm.functions.inputs import Arguments, Inputs
-from swarm.functions.wrappers import SCRIPT_SUFFIXES, replace_everywhere
+from swarm.functions.wrappers import replace_everywhere
 
 __all__: list[str] = []
-
-#: The events are read once Python has opened this many further files, so that their queue does not overflow.
-_BATCH: Final = 2 * MAX_PATHS
 
 _Uses = dict[Use, set[str]]
 _FindOriginal = Callable[[str], Stored | None]
@@ -79,7 +73,7 @@ class SandboxRecorder(FileRecorder):
         prefix: See ``View``.
     """
 
-    max_arguments = 100  # inotify sees the files of the others, unless those are missing
+    max_arguments = 100  # only a process without the supervisor searches them, and its record is incomplete anyway
 
     def __init__(self, layout: Layout, prefix: str = "") -> None:
         super().__init__()
@@ -87,10 +81,6 @@ class SandboxRecorder(FileRecorder):
         self._prefix: Final = prefix
         self.is_shared: Callable[[str], object] = lambda path: find_root(path, layout.shared)
         self._is_complete = bool(layout.shared)
-        self._needs_watcher = False
-        self._max_watches: Final = int(os.environ.pop(WATCHES_VARIABLE, MAX_WATCHES))
-        self._watcher: OpenWatcher | None = None
-        self._watcher_lock: Final = RLock()
         #: The thread that is doing the view's own work.
         self._paused: int | None = None
         #: The paths with which Python has opened files to read them, and databases. They are examined later, together.
@@ -99,15 +89,12 @@ class SandboxRecorder(FileRecorder):
         self._accesses: dict[Access, dict[str, set[str]]] = _create_accesses()
         #: The same for the databases of earlier calls, which may still be open.
         self._databases: Final[dict[str, set[str]]] = collections.defaultdict(set)
-        #: What has happened since the last call ended. Of the files in ``_opened``, only inotify has told.
+        #: What has happened since the last call ended.
         self._uses: _Uses = collections.defaultdict(set)
-        self._opened: Final[set[str]] = set()
         self._named: set[str] = set()
-        #: The number of times that Python has listed each directory.
-        self._listings: collections.Counter[str] = collections.Counter()
         self._inputs: Final[Inputs[tuple[Use, str]]] = Inputs()
         self._lasting: Final[_Uses] = collections.defaultdict(set)
-        self._command_keys: Final[set[int]] = set()
+        self._has_commands = False
         self._common: tuple[int, ...] = ()
         self._calls: list[CallUses] = []
         self._room = 0
@@ -117,9 +104,7 @@ class SandboxRecorder(FileRecorder):
 
     def install(self) -> None:
         """Observe this process without the supervisor."""
-        self._needs_watcher = True
-        if self._prefix:  # a C library could reach the host's own files
-            self.give_up()
+        self.give_up()
         read = self._unresolved[Access.READ]
         connected = self._unresolved[Access.DATABASE]
 
@@ -128,8 +113,6 @@ class SandboxRecorder(FileRecorder):
                 return
             if event == "open" and type(args[0]) is str and not args[2] & WRITING_FLAGS:
                 read.add(args[0])
-                if not len(read) % _BATCH:
-                    self._mute_busy()
             elif self._paused == get_ident():
                 return
             elif event == "sqlite3.connect" and type(args[0]) is str and ":" not in args[0]:
@@ -144,15 +127,12 @@ class SandboxRecorder(FileRecorder):
         self.watch_commands()
 
     def begin_task(self) -> None:
-        """Start a report. The first also starts the watches, which a keeper must not share with its forks."""
-        if self._is_complete and self._needs_watcher and self._watcher is None:
-            os.register_at_fork(before=self.give_up)  # what a fork tests is lost with it
-            with self.pause(), self._survive_errors():
-                self._watcher = OpenWatcher(self._layout.shared, self._max_watches)
+        """Start a report."""
         for use, paths in self._lasting.items():
             self._lasting[use] = self._summarize(paths)
         self._common = self._build_keys((use, path) for use, paths in self._lasting.items() for path in paths)
-        self._common += tuple(self._command_keys)
+        if self._has_commands:
+            self._common += (COMMAND_KEY,)
         self._calls = []
         self._room = MAX_KEYS - len(self._common)
 
@@ -163,35 +143,20 @@ class SandboxRecorder(FileRecorder):
         self._accesses = _create_accesses()
 
     @contextlib.contextmanager
-    def pause(self, *, lists_all: bool = False) -> Iterator[set[str]]:
-        """Ignore the view's own work, but not that of other threads and processes.
-
-        Args:
-            lists_all: That work may list any shared directory.
-
-        Yields:
-            A set, to which the view must add the paths that it opens.
-        """
+    def pause(self) -> Iterator[None]:
+        """Ignore the view's own work."""
         self._resolve()
-        self._collect()
         self._paused = get_ident()
-        own: set[str] = set()
         try:
-            yield own
+            yield
         finally:
-            if (watcher := self._watcher) is not None:
-                with self._watcher_lock, self._survive_errors():
-                    watcher.read()
-                    own |= watcher.watch_new()
-            self._collect(own, lists_all=lists_all)
-            self._unresolved[Access.READ].clear()  # inotify has seen those of other threads
+            self._unresolved[Access.READ].clear()
             self._paused = None
 
     def note_supervised(
         self, operations: Sequence[tuple[Operation, str]], programs: Collection[str], timed: Iterable[str]
     ) -> None:
         super().note_supervised(operations, programs, timed)
-        self._listings.clear()
         if programs:  # they may have used the times of their files
             self.commands |= Commands.ANY
         # Libraries examine or remove an old file before they create it anew. That does not update it.
@@ -230,7 +195,6 @@ class SandboxRecorder(FileRecorder):
         """
         uses = self._uses
         self._uses = collections.defaultdict(set)
-        opened = self._opened.difference(touched)
         outputs = self._classify(uses, touched, find_original)
         commands = self.commands
         self.commands = Commands.NONE
@@ -244,7 +208,7 @@ class SandboxRecorder(FileRecorder):
         if not self._is_complete:
             return
         if arguments is None:
-            keys = self._keep(items | own) + self._keep_commands(commands, opened)
+            keys = self._keep(items | own) + self._keep_commands(commands)
             self._common += keys
             self._room -= len(keys)
             return
@@ -253,10 +217,7 @@ class SandboxRecorder(FileRecorder):
         # A C library may have tested a path among the arguments.
         named = filter(None, map(self._find_path, filter(PATH.search, arguments.texts)))
         own.update((Use.READ, path) for path in named if path not in touched)
-        keys = self._build_keys(own | counting)
-        if Commands.ANY in commands and self._may_lack_input(counting, opened):
-            keys += (NO_INPUT_KEY,)
-        call = CallUses(keys, self._keep(lasting) + self._keep_commands(commands, opened))
+        call = CallUses(self._build_keys(own | counting), self._keep(lasting) + self._keep_commands(commands))
         self._room -= 1 + len(call.own) + len(call.lasting)
         if self._room >= 0:
             self._calls.append(call)
@@ -288,8 +249,6 @@ class SandboxRecorder(FileRecorder):
         directory, _, name = path.rpartition("/")
         for access in _ACCESSES.get(operation, ()):
             self._add_access(access, directory, [name])
-        if operation in LISTINGS:
-            self._listings[path] += 1
 
     def _add_use(self, use: Use, path: str) -> None:
         self._uses[use].add(path)
@@ -301,10 +260,9 @@ class SandboxRecorder(FileRecorder):
         """Do nothing, because the view finds all changes."""
 
     def _classify(self, uses: _Uses, touched: Collection[str], find_original: _FindOriginal) -> set[str]:
-        """Add what only inotify and the changes have shown to a call's uses, and return its new files."""
+        """Add what only the changes have shown to a call's uses, and return its new files."""
         outputs = set()
         for path in touched:
-            self._opened.discard(path)
             original = find_original(path)
             if original is None:
                 outputs.add(path)
@@ -317,13 +275,8 @@ class SandboxRecorder(FileRecorder):
                 uses[Use.READ].add(path)
         named = self._named
         self._named = set()
-        uses[Use.READ].update(self._opened, named.difference(touched))
-        self._opened.clear()
+        uses[Use.READ].update(named.difference(touched))
         return outputs
-
-    def _may_lack_input(self, counting: set[tuple[Use, str]], opened: Iterable[str]) -> bool:
-        """Return whether a command may have missed its input. inotify does not show that."""
-        return self._needs_watcher and counting.isdisjoint((Use.READ, path) for path in opened)
 
     def _keep(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
         """Let some uses count for all later calls, and return the keys of those that are new."""
@@ -332,16 +285,12 @@ class SandboxRecorder(FileRecorder):
             self._lasting[use].add(path)
         return self._build_keys(new)
 
-    def _keep_commands(self, commands: Commands, opened: Iterable[str]) -> tuple[int, ...]:
-        """Do the same for a call's commands, given the files that it has opened."""
-        if Commands.ANY not in commands:
+    def _keep_commands(self, commands: Commands) -> tuple[int, ...]:
+        """Do the same for a call's commands."""
+        if self._has_commands or Commands.ANY not in commands:
             return ()
-        keys = {COMMAND_KEY}
-        if Commands.SCRIPT in commands or any(path.lower().endswith(SCRIPT_SUFFIXES) for path in opened):
-            keys.add(SCRIPT_KEY)
-        keys -= self._command_keys
-        self._command_keys.update(keys)
-        return tuple(keys)
+        self._has_commands = True
+        return (COMMAND_KEY,)
 
     def _build_keys(self, items: Iterable[tuple[Use, str]]) -> tuple[int, ...]:
         return tuple(build_key(use, os.fsencode(path.removeprefix(self._prefix))) for use, path in items)
@@ -387,39 +336,8 @@ class SandboxRecorder(FileRecorder):
                 paths = [directory + MEMBERS] if len(names) > MAX_PATHS else [f"{directory}/{name}" for name in names]
                 self._uses[Use.READ].update(paths)
 
-    def _mute_busy(self) -> None:
-        if self._paused is None and (watcher := self._watcher) is not None:
-            with self._watcher_lock, self._survive_errors():
-                watcher.read(mutes=True)
-
-    def _collect(self, ignored: Collection[str] = (), *, lists_all: bool = False) -> None:
-        if (watcher := self._watcher) is None:
-            return
-        listings = self._listings
-        self._listings = collections.Counter()
-        with self._watcher_lock, self._survive_errors():
-            watcher.read()
-            self._opened.update(watcher.opened.difference(ignored))
-            for path, count in () if lists_all else watcher.listed.items():
-                if count > listings[path] and path not in ignored:
-                    self._uses[Use.LISTED].add(path + MEMBERS)
-                    self._uses[Use.READ].add(path + MEMBERS)  # du, for example, gets their sizes without opening them
-            watcher.opened.clear()
-            watcher.listed.clear()
-
-    @contextlib.contextmanager
-    def _survive_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except (AttributeError, ImportError, OSError):  # the first two mean that Python cannot call inotify
-            self.give_up()
-
     def give_up(self) -> None:
         self._is_complete = False
-        watcher = self._watcher
-        self._watcher = None
-        if watcher is not None:
-            watcher.close()
 
 
 def _create_accesses() -> dict[Access, dict[str, set[str]]]:

@@ -147,9 +147,8 @@ class View:
         self._updates = {update: self._updates.get(update) or self._receive(update) for update in updates}
         earlier = self._overrides
         self._overrides = {one.entry.path: one for part in (self._initialized, *self._updates.values()) for one in part}
-        with self._pause() as paths:
-            paths.update(path for path, _ in earlier.items() ^ self._overrides.items())
-            self._restore(paths)
+        with self._pause():
+            self._restore({path for path, _ in earlier.items() ^ self._overrides.items()})
 
     @contextlib.contextmanager
     def discard_changes(self) -> Iterator[None]:
@@ -163,8 +162,8 @@ class View:
         finally:
             self.is_program_running = False
             self.is_importing = False
-            with self._pause() as paths:
-                paths.update(self._find_touched())
+            with self._pause():
+                paths = self._find_touched()
                 self.recorder.end_call(None, paths, self._find_original)
                 self._restore(paths)
             self._unshared.discard_changes()
@@ -205,8 +204,8 @@ class View:
             raise
         finally:
             self.is_program_running = self.is_in_call = False
-            with self._pause() as paths:
-                paths.update(self._find_touched())
+            with self._pause():
+                paths = self._find_touched()
                 self.recorder.end_call(None if index is None else arguments, paths, self._find_original)
                 if self.stray.error is not None:
                     self._restore(paths)
@@ -244,8 +243,8 @@ class View:
         original = self._find_original(self.layout.resolve(os.fsdecode(file)))
         return original is not None and original.entry.action is Action.DIRECTORY
 
-    def _pause(self) -> contextlib.AbstractContextManager[set[str]]:
-        return self.recorder.pause(lists_all=not self._upper)
+    def _pause(self) -> contextlib.AbstractContextManager[None]:
+        return self.recorder.pause()
 
     def _receive(self, update: bytes | Path) -> list[Stored]:
         return list(map(self._add_prefix, _read_update(update)))

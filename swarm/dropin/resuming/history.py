@@ -13,7 +13,6 @@ from __future__ import annotations
 import bisect
 import collections
 import contextlib
-import functools
 import itertools
 import math
 import operator
@@ -26,7 +25,7 @@ import attrs
 import msgspec
 
 from swarm.content.file_archive import Action, Entry, Stored, digest_pieces, read_file
-from swarm.content.file_uses import COMMAND_KEY, Use, list_covering_keys
+from swarm.content.file_uses import COMMAND_KEY, INCOMPLETE_KEYS, Use, list_covering_keys
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import DIRECTORY, Stamp
 from swarm.dropin.files.writing import Conflict
@@ -49,7 +48,6 @@ from swarm.dropin.resuming.records import (
     is_call,
     is_own_task,
 )
-from swarm.dropin.resuming.unseen import FileKinds
 
 __all__: list[str] = []
 
@@ -84,7 +82,7 @@ class _Changes:
         self._keys: Final[dict[bytes, list[int]]] = {}
         self._paths: Final[dict[int, set[bytes]]] = collections.defaultdict(set)
 
-    def update(self, path: bytes, uses: Collection[Use], further_key: int | None = None) -> None:
+    def update(self, path: bytes, uses: Collection[Use]) -> None:
         for key in self._keys.pop(path, ()):
             self._paths[key].discard(path)
         if not uses:
@@ -92,8 +90,6 @@ class _Changes:
         self._keys[path] = [key for use in uses for key in list_covering_keys(use, path)]
         if Use.READ in uses and path.endswith(_MODULE_SUFFIXES):
             self._keys[path].append(_ANY_CALL)
-        if further_key is not None:
-            self._keys[path].append(further_key)
         for key in self._keys[path]:
             self._paths[key].add(path)
 
@@ -302,7 +298,7 @@ class History:
         ``keys`` are those of the call's uses. Without them, it may depend on any file.
         """
         comparison = self._compare(position, exemptions)
-        if keys is None:
+        if keys is None or not INCOMPLETE_KEYS.isdisjoint(keys):
             self.has_valid_unknown |= not comparison.differing
             edited = (path for path in self.edited if path in comparison.differing)  # the others may be their effects
             return next(itertools.chain(edited, comparison.differing), None)
@@ -366,8 +362,7 @@ class History:
             comparison.differing.add(path)
         else:
             comparison.differing.discard(path)
-        is_added = Use.WRITTEN in certain and self._is_added(events, comparison.position)
-        comparison.certain.update(path, certain, self._file_kinds.find_key(path) if is_added else None)
+        comparison.certain.update(path, certain)
         comparison.doubtful.update(path, doubtful)
         self._note_for_notices(path, events, certain)
         if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
@@ -387,19 +382,6 @@ class History:
         events = self._by_path.get(path, [])
         count = bisect.bisect_left(events, position, key=_POSITION)
         return count > 0 and events[count - 1].identity != ABSENT
-
-    def _is_added(self, events: Sequence[Event], position: int) -> bool:
-        """Return whether a path is new since a position, and is not a call's output."""
-        last = events[-1]
-        if last.identity == ABSENT or is_call(last.author) or self._has_existed(last.path, position):
-            return False
-        parent = os.path.dirname(last.path)
-        return parent not in self._by_path or self._has_existed(parent, position)  # a new directory counts instead
-
-    @functools.cached_property
-    def _file_kinds(self) -> FileKinds:
-        own_keys = {key for uses in self._uses for call in uses.calls for key in call.own}
-        return FileKinds({event.path for event in self._earlier}, own_keys)
 
     def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
         if certain == {Use.STATUS} and not is_call(events[-1].author):

@@ -16,7 +16,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Final
 
-from swarm.content.file_uses import NO_INPUT_KEY, SCRIPT_KEY, Use, build_key
 from swarm.dropin.resuming.records import Record, Witnessed
 from swarm.privacy.names import is_environment
 
@@ -27,47 +26,8 @@ _MAX_SEARCHED: Final = 50_000
 #: The clock for files lags behind the precise one.
 FILE_CLOCK_NS: Final = 10_000_000
 _ALWAYS: Final = ((0, sys.maxsize),)
-#: Editors and file managers leave these beside the files that the user changes.
-_LITTER_SUFFIXES: Final = (b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
-#: A pipe may write a log after the program has ended.
-_UNSEARCHED_SUFFIXES: Final = (b".log", b"__pycache__", *_LITTER_SUFFIXES)
-
-
-class FileKinds:
-    """The kinds of the files that calls have had as their own. A kind is a directory and a suffix.
-
-    Nothing shows that a subprocess has failed to open a file. A new file of the same kind as the inputs belongs to a
-    further call, or to one that had no input. A script may have looked for one of any other kind.
-
-    Args:
-        paths: Those that earlier runs have had.
-        own_keys: The keys that have counted for single calls.
-    """
-
-    def __init__(self, paths: Collection[bytes], own_keys: Collection[int]) -> None:
-        self._inputs: Final = _list_kinds(path for path in paths if build_key(Use.READ, path) in own_keys)
-        self._outputs: Final = _list_kinds(path for path in paths if build_key(Use.WRITTEN, path) in own_keys)
-
-    def find_key(self, new_path: bytes) -> int | None:
-        """Return the key of the calls that may have looked for a path, if there are any."""
-        kind = _find_kind(new_path)
-        if kind in self._inputs:
-            return NO_INPUT_KEY
-        return None if kind in self._outputs or new_path.endswith(_LITTER_SUFFIXES) else SCRIPT_KEY
-
-
-def _list_kinds(paths: Iterable[bytes]) -> set[tuple[bytes, bytes]]:
-    kinds = set()
-    for path in paths:
-        kind = _find_kind(path)
-        while kind not in kinds:  # each call may have its own directory
-            kinds.add(kind)
-            kind = _find_kind(kind[0])
-    return kinds
-
-
-def _find_kind(path: bytes) -> tuple[bytes, bytes]:
-    return os.path.dirname(path), os.path.splitext(path)[1]
+#: A pipe may write a log after the program has ended. Editors and file managers leave the others.
+_UNSEARCHED_SUFFIXES: Final = (b".log", b"__pycache__", b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
 
 
 def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> set[bytes]:

@@ -104,11 +104,11 @@ class FetchingView(View):
         return bool(self._state.has_written)
 
     @contextlib.contextmanager
-    def _pause(self) -> Iterator[set[str]]:
+    def _pause(self) -> Iterator[None]:
         self._state.is_undoing = True
         try:
-            with super()._pause() as paths:
-                yield paths
+            with super()._pause():
+                yield
         finally:
             self._state.is_undoing = False
 

@@ -25,10 +25,9 @@ from swarm.content.transcripts import NewOutput
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.formatting.sizes import format_bytes
-from swarm.functions.children import MAX_SPARE_CHILDREN, Children, Needs
+from swarm.functions.children import Children, Needs
 from swarm.functions.executor import FunctionExecutor, load_function
 from swarm.functions.guest import CODE_DIRECTORY
-from swarm.functions.inotify import WATCHES_VARIABLE, share_watches
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.renewal import KEEPER_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
@@ -311,9 +310,6 @@ class CodeExecutor(FunctionExecutor):
         if layout is not None and LAYOUT_LABEL in self.family.labels:
             layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
         if self._sandbox is not None:
-            if layers is not None:
-                watches = share_watches(self._children.size + MAX_SPARE_CHILDREN)
-                variables = {**variables, WATCHES_VARIABLE: str(watches)}
             return SandboxedProcess(self._sandbox, directory, environment, variables, capture, layers=layers)
         if layers is not None:
             variables = {**variables, **link_layers(layers)}

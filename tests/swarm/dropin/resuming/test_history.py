@@ -6,13 +6,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from harness.package_index import write_files
 from swarm.content.file_archive import find_entry
-from swarm.content.file_uses import COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY, CallUses, TaskUses, Use, build_key
+from swarm.content.file_uses import INCOMPLETE_KEYS, CallUses, TaskUses, Use, build_key
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.resuming.history import Exemptions, History
-from swarm.dropin.resuming.records import Delivered
 
 NOTHING = Exemptions(False, lambda *_: False, lambda _: False, lambda _: False)
 
@@ -84,38 +82,19 @@ def test_a_module_counts_for_every_call(runs):
     assert runs.has_changed(position, Use.READ, "other")
 
 
-def test_a_script_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs):
-    keys = [SCRIPT_KEY]
+@pytest.mark.parametrize("key", sorted(INCOMPLETE_KEYS))
+def test_a_command_of_an_older_worker_depends_on_added_files_but_not_on_the_outputs_of_its_run(runs, key):
+    keys = [key]
     position = runs.start()
     runs.deliver(0, "output", "new")
     runs.history.note_write(str(runs.directory / "report"))
     (runs.directory / "report").write_text("new")
     runs.history.close()
-    (runs.directory / "input").unlink()
     runs.start()
     assert runs.history.find_change(position, keys, NOTHING) is None
     (runs.directory / "override").touch()
     runs.start()
     assert runs.history.find_change(position, keys, NOTHING) == bytes(runs.directory / "override")
-
-
-@pytest.mark.parametrize(
-    ("name", "expected"),
-    [
-        *((name, [NO_INPUT_KEY]) for name in ("2.csv", "s2/reads.fq")),
-        *((name, [SCRIPT_KEY]) for name in ("s1/reads.fq.fai", "1.csv.idx", "other/3.csv")),
-        ("1.csv~", []),
-    ],
-)
-def test_the_kind_of_a_new_file_decides_which_commands_depend_on_it(runs, name, expected):
-    write_files(runs.directory, dict.fromkeys(("1.csv", "s1/reads.fq", "other/notes"), ""))
-    position = runs.start()
-    own = runs.build_keys(Use.READ, "1.csv") + runs.build_keys(Use.READ, "s1/reads.fq")
-    runs.journal.add(Delivered(("job", 0), uses=TaskUses((), (CallUses(own, ()),))))
-    write_files(runs.directory, {name: ""})
-    runs.start()
-    keys = (COMMAND_KEY, NO_INPUT_KEY, SCRIPT_KEY)
-    assert [key for key in keys if runs.history.find_change(position, [key], NOTHING)] == expected
 
 
 def test_a_read_counts_if_the_program_has_replaced_the_file(runs):
