@@ -263,7 +263,7 @@ def test_results_are_reused_only_while_their_worker_is_trusted(caller, own_lab):
 
 def test_a_fork_depends_on_its_caches_and_mapped_files_but_not_on_temporary_ones(caller):
     source = """
-import functools, numpy, os, pathlib, swarm, tempfile
+import functools, numpy, os, pathlib, subprocess, swarm, tempfile
 @functools.cache
 def read(path):
     return path.read_text()
@@ -271,7 +271,7 @@ read(pathlib.Path("cached"))
 MAPPED = numpy.memmap("mapped", mode="r")
 def combine(bound, kind):
     with tempfile.TemporaryDirectory() as directory:
-        os.system(f"cat 'in command' >{directory}/copy")
+        subprocess.run(f"cat 'in command' >{directory}/copy", shell=True, stdout=subprocess.DEVNULL)
         copy = pathlib.Path(directory, "copy").read_text() + os.popen(f"cat {bound}*").read()
     copy += str(sum([entry.stat().st_size for entry in os.scandir("listed")]) or "")
     return kind in {"a", "b", "c"} and (os.path.exists("new") or read(pathlib.Path("cached")) + chr(MAPPED[0]) + copy)
