@@ -27,6 +27,8 @@ _MIN_CYCLE_S: Final = 0.5
 #: A command whose output has been read to its end is almost always about to exit.
 _EXIT_S: Final = 0.5
 _POLL_S: Final = 0.001
+_SLEEPING: Final = b"S"
+_ENDED: Final = (None, b"X", b"Z")
 # A recorder replaces the functions in modules' namespaces with wrappers, but not those in a tuple.
 _ORIGINALS: Final = (posix.listdir,)
 
@@ -50,24 +52,29 @@ class Descendants:
                 resource.setrlimit(_RLIMIT_LOCKS, (self._mark, resource.RLIM_INFINITY))
 
     def are_running(self) -> bool:
-        """Return whether any is still running after a short wait. Once that has happened, this no longer waits."""
+        """Return whether any is still running. Until that has happened once, this waits briefly for busy ones."""
         if sys.platform != "linux":
             return False
         deadline = time.monotonic() + self._patience_s
+        was_idle = False
         while True:
-            self._running = set(filter(self._is_running, {*self._running, *self._list_new_pids()}))
+            states = {pid: self._find_state(pid) for pid in {*self._running, *self._list_new_pids()}}
+            self._running = {pid for pid, state in states.items() if state not in _ENDED}
             if not self._running:
                 return False
-            if time.monotonic() >= deadline:
+            # A shell also sleeps for a moment after its last child has exited.
+            is_idle = all(states[pid] == _SLEEPING for pid in self._running)
+            if (is_idle and was_idle) or time.monotonic() >= deadline:
                 self._patience_s = 0
                 return True
+            was_idle = is_idle
             time.sleep(_POLL_S)
 
-    def _is_running(self, pid: int) -> bool:
-        try:
-            return self._includes(pid) and not self._is_ignored(pid) and _read_state(pid) not in (b"X", b"Z")
-        except (IndexError, OSError):  # it has been reaped since
-            return False
+    def _find_state(self, pid: int) -> bytes | None:
+        with contextlib.suppress(IndexError, OSError):  # it has been reaped since
+            if self._includes(pid) and not self._is_ignored(pid):
+                return _read_state(pid)
+        return None
 
     def _list_new_pids(self) -> Iterable[int]:
         """Return the IDs that may have been assigned since the last search. Listing all takes milliseconds."""

@@ -15,14 +15,14 @@ import posix  # a tracker may have wrapped the functions of os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from msgspec.structs import astuple
 
 from swarm.content.layout import find_root
 from swarm.dropin.files.listing import Listing
-from swarm.dropin.files.tracking import Tracker
+from swarm.dropin.files.tracking import LOCK, Tracker
 from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.records import ANY_FILE, Identity, Record, Started, Surveyed, identify
@@ -86,7 +86,7 @@ class Survey:
         self._inodes: Final[dict[bytes, int]] = {}
 
     def watch(self, tracker: Tracker) -> None:
-        """Also list the paths of a pool's ``--files``."""
+        """Also list the paths of a pool's ``--files``. The caller holds the files' lock."""
         if tracker.layout.writable:
             self._trackers[tracker.layout.writable] = tracker
             self._expects_outputs = True
@@ -137,10 +137,10 @@ class Survey:
         changed = {}
         shared = {}
         if self._since_ns != sys.maxsize:
-            roots = [self._directory, *_list_named_directories()]
-            period_ns = (self._since_ns - FILE_CLOCK_NS, self._until_ns)
-            changed = self._identify(iter_changed(roots, [period_ns], deadline, inodes=inodes))
-            shared = self._identify(self._list_shared_changes())
+            periods_ns = [(self._since_ns - FILE_CLOCK_NS, self._until_ns)]
+            changed = self._identify(iter_changed([self._directory], periods_ns, deadline, inodes=inodes))
+            changed |= self._identify(iter_changed(_list_named_directories(self._directory), periods_ns, deadline))
+            shared = self._list_shared()
         versions = self._select_final(changed)
         # The clock for files is too coarse to show whether the program has written these just before its calls.
         versions |= {path: ANY_FILE for path, one in versions.items() if 0 < one.changed_ns <= self._since_ns}
@@ -153,13 +153,22 @@ class Survey:
         self._inodes.update(inodes)
         return Surveyed(appeared, gone, inodes, versions, self._select_final(shared))
 
-    def _list_shared_changes(self) -> Iterator[bytes]:
-        """Yield the paths in ``--files`` that differ from those at the last submission, including deleted ones."""
-        for roots, tracker in list(self._trackers.items()):
-            before = {path: stamp for path, stamp in tracker.stamps.copy().items() if find_root(path, roots)}
-            with contextlib.suppress(ConfigurationError):  # there are too many, which a resumed run reports itself
+    def _list_shared(self) -> dict[bytes, Identity]:
+        """Return the paths in ``--files`` that differ from those at the last submission, including deleted ones."""
+        # A worker's files may be arriving. While local calls are running, a later listing will do.
+        if not (self._trackers and LOCK.acquire(blocking=self._running_since_ns == sys.maxsize)):
+            return {}
+        try:
+            paths: set[bytes] = set()
+            for roots, tracker in self._trackers.items():
+                before = {path: stamp for path, stamp in tracker.stamps.items() if find_root(path, roots)}
                 stamps = Listing(tracker.layout, roots, before).stamps
-                yield from (os.fsencode(path) for path, _ in stamps.items() ^ before.items())
+                paths.update(os.fsencode(path) for path, _ in stamps.items() ^ before.items())
+            return self._identify(paths)
+        except ConfigurationError:  # there are too many files, which a resumed run reports itself
+            return {}
+        finally:
+            LOCK.release()
 
     def _identify(self, paths: Iterable[bytes]) -> dict[bytes, Identity]:
         """Return the versions of those files that neither the program nor a worker is known to write."""
@@ -174,10 +183,11 @@ class Survey:
         return {path: version for path, version in versions.items() if 0 < version.changed_ns <= limit_ns}
 
 
-def _list_named_directories() -> set[str]:
+def _list_named_directories(start: str) -> set[str]:
     """Return the directories in the command line, including the values of options such as ``--out=results``."""
-    words = {*sys.argv[1:], *(word.partition("=")[2] for word in sys.argv[1:])}
-    return {os.path.realpath(word) for word in words if os.path.isdir(word)} - _BUSY_DIRECTORIES
+    words = {*sys.orig_argv[1:], *(word.partition("=")[2] for word in sys.orig_argv[1:])}
+    paths = (os.path.join(start, word) for word in words)
+    return {os.path.realpath(path) for path in paths if os.path.isdir(path)} - {start, *_BUSY_DIRECTORIES}
 
 
 def _group_by_run(records: Iterable[Record]) -> list[list[Surveyed]]:

@@ -177,7 +177,6 @@ def test_a_command_that_may_have_printed_runs_again(record, monkeypatch):
         "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected; echo 1 >> lines')",
         "subprocess.check_output('cat main.py | wc', shell=True)",
         "os.popen('echo 1').read()",
-        "os.popen('echo 1; exec >&-; sleep 0.02').read()",
     ]
     calls = [*silent, "os.system('echo 1 > redirected; echo 1')", "subprocess.run(['echo'], stdout=sys.stdout)"]
     records = [Started(0, {}), *record(*calls)]
