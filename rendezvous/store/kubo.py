@@ -30,8 +30,9 @@ __all__ = ["KuboStore", "open_kubo_store"]
 
 log = structlog.get_logger()
 
-#: Timeout per call. Kubo normally responds in milliseconds.
-KUBO_TIMEOUT_S: Final = 30.0
+#: Timeout per call. Kubo normally responds in milliseconds. A client gives up on a request after 30 s and blames the
+#: root, whereas it waits five times as long for a store that the root has reported as unavailable.
+KUBO_TIMEOUT_S: Final = 20.0
 #: Timeout for the health check.
 HEALTH_TIMEOUT_S: Final = 5.0
 #: Blocks per pin. Kubo reads all of them within one request.

@@ -68,7 +68,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
         enter(server.entered())
         paid = enter(paying_on(enter(running_hardhat()), tmp_path))
         store, outsider = (enter(running_kubo(tmp_path / name)) for name in ("store", "outsider"))
-        options = (*paid.options, "--p2p", "on", "--allow-private", "on", "--ipfs", store.multiaddr)
+        options = (*paid.options, "--host-rate", "1", "--p2p", "on", "--allow-private", "on", "--ipfs", store.multiaddr)
         root = scene.root(*options, netns=server, host=server.address, env=shift_clock(tmp_path, 600))
         command = [str(find_kubo()), "--api", outsider.multiaddr, "pubsub", "sub", "--enc=json"]
         subscriber = scene.start("subscriber", [*command, connect_subscriber(root, outsider)], netns=server)
@@ -80,7 +80,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
 
         output = tmp_path / "rows.jsonl"
         command = ["swarm", "crawl", *(site.url for site in sites), "-e", "title=h1::text", "--require", "title"]
-        command += ["--rate", "1", "--reward", f"{REWARD}wei", "-o", str(output)]
+        command += ["--reward", f"{REWARD}wei", "-o", str(output)]
         login = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
         crawl = scene.start("crawl", command, netns=server, env=login)
         job = until(lambda: root.api.call("GET", "/v1/jobs").ok()["items"], "the job")[0]["id"]
