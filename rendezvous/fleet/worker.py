@@ -8,7 +8,7 @@ import attrs
 import msgspec
 
 from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
-from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
+from rendezvous.ledger.models.ops import SeenWorker
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
@@ -134,8 +134,6 @@ class Worker:
     takes_only_offers: bool = True
     #: A count of its pages. Among idle workers, the one with the lowest count gets the next offer.
     turn: int = 0
-    #: The grants that were not sent, because the store was too slow. Its next poll releases them.
-    late_grants: tuple[LeaseRef, ...] = ()
     #: The time that its recent polls took, or 0 if that is negligible or it is too old to say.
     round_trip_s: float = 0.0
 

@@ -351,7 +351,7 @@ class ApiClient(ApiMember):
         """Send one page of this worker's statement to a restored root.
 
         Raises:
-            ApiError: the root is too old for statements, or cannot record one now.
+            ApiError: the root cannot record a statement now.
             ApiUnreachable: the root does not respond.
         """
         return self._decode(await self._post("/v1/statements", encode(page)), StatementRequest)

@@ -84,7 +84,7 @@ class Presence:
 
     Attributes:
         requester: None if the root has not named it.
-        is_paid: Whether its latest call has a reward, or None if the root does not say.
+        is_paid: Whether its latest call has a reward.
         cached: The keys of the inputs and workspaces that it has opened. Other jobs may share them.
         share: The cores that the root has given it. Its prefetched calls must not take those of other jobs.
     """
@@ -97,7 +97,7 @@ class Presence:
     downloaded_bytes: int = 0
     past_core_s: float = 0.0
     earned_wei: int = 0
-    is_paid: bool | None = None
+    is_paid: bool = False
     active_at: float = attrs.field(factory=trio.current_time)
     share: trio.CapacityLimiter = attrs.field(factory=lambda: trio.CapacityLimiter(math.inf))
 

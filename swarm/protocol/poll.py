@@ -65,7 +65,7 @@ class Done(Request, frozen=True):
     cid: CidText
     manifest: Annotated[bytes, Meta(max_length=MAX_INLINE_MANIFEST_BYTES)] | None = None
     ran_s: Seconds = 0.0
-    #: For the receipt. Sent only if the grant had a generation, because older roots reject the field.
+    #: For the receipt. Sent only if the grant had a generation.
     proof: CompletionProof | None = None
     #: True if the root accepted this result before it was restored from a backup. The worker's voucher already covers
     #: it.

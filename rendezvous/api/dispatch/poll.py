@@ -14,7 +14,7 @@ import asyncio
 import contextlib
 import random
 import time
-from collections import Counter
+from collections import ChainMap, Counter, defaultdict
 from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from itertools import filterfalse
@@ -33,7 +33,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
 from rendezvous.ledger.models.ops import (
     DoneItem,
     FailedItem,
@@ -53,7 +53,7 @@ from rendezvous.store.verify import verify_all
 from rendezvous.store.waits import StoreWork
 from swarm.content.calls import CODE_KIND
 from swarm.errors import LedgerUnavailable
-from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
+from swarm.model import Address, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Done, Grant, Outcome, PollRequest, PollResponse, Renewed, SignedVoucher
 from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.wire.preparations import INSTALLING
@@ -279,7 +279,7 @@ class PollHandler:
                 facts=worker.facts,
                 done=verified,
                 failed=tuple(copy_as(FailedItem, failed) for failed in poll.failed),
-                released=(*(LeaseRef(entry.task, entry.fence) for entry in poll.released), *worker.late_grants),
+                released=tuple(LeaseRef(entry.task, entry.fence) for entry in poll.released),
                 unstarted=_list_unstarted(poll),
                 # The worker still holds tasks that failed verification, so they must not be granted again.
                 held=(
@@ -348,25 +348,39 @@ class PollHandler:
         return [outcomes.get((worker.ref, done), _NOT_CHECKED) for done in poll.done]
 
     async def _prepare_grants(self, worker: Worker, result: PollResult) -> PollResult:
-        """Add what the store has for the grants, and remove those that are not ready in time.
+        """Add what the store has for the grants, and release those that are not ready in time.
 
-        The worker's next poll releases those. If they were sent late instead, all workers' pages would reach their site
-        together, even if it had been paused in the meantime. The task's next grant collects what was prepared.
+        If they were sent late instead, all workers' pages would reach their site together, even if it had been paused
+        in the meantime. The task's next grant collects what was prepared.
         """
         facts = worker.facts
         prepare = partial(prepare_grants, facts=facts, services=self._services)
         if self._store.is_local:
             return msgspec.structs.replace(result, granted=await prepare(result.granted))
-        grants: dict[Hashable, Granted] = {
-            (grant.task.id, facts.versions.get(grant.task.kind), facts.labels): grant for grant in result.granted
-        }
-        prepared = await self._grant_work.collect(grants, prepare)
-        ready = tuple(_add_prepared(grant, prepared[key]) for key, grant in grants.items() if key in prepared)
-        worker.late_grants = tuple(
-            LeaseRef(grant.task.id, grant.fence) for key, grant in grants.items() if key not in prepared
-        )
-        retry_after_s = RETRY_AFTER_OUTAGE_S if worker.late_grants else result.retry_after_s
-        return msgspec.structs.replace(result, granted=ready, retry_after_s=retry_after_s)
+        keys = [(grant.task.id, facts.versions.get(grant.task.kind), facts.labels) for grant in result.granted]
+        # One crawl's baseline must not delay other tasks. The calls stay together, because they share a size limit.
+        batches: dict[JobId | None, dict[Hashable, Granted]] = defaultdict(dict)
+        for key, grant in zip(keys, result.granted, strict=True):
+            batches[grant.task.job if grant.task.urls else None][key] = grant
+        outcomes = await asyncio.gather(*(self._grant_work.collect(batch, prepare) for batch in batches.values()))
+        prepared = ChainMap(*outcomes)
+        ready, late = [], []
+        for key, grant in zip(keys, result.granted, strict=True):
+            if key in prepared:
+                ready.append(_add_prepared(grant, prepared[key]))
+            elif not grant.again:  # otherwise the worker may have the task already
+                late.append(LeaseRef(grant.task.id, grant.fence))
+        await self._release(worker, late)
+        retry_after_s = result.retry_after_s if len(ready) == len(keys) else RETRY_AFTER_OUTAGE_S
+        return msgspec.structs.replace(result, granted=tuple(ready), retry_after_s=retry_after_s)
+
+    async def _release(self, worker: Worker, leases: Sequence[LeaseRef]) -> None:
+        """Take back grants that were never sent."""
+        if not leases:
+            return
+        op = ProcessPoll(worker=worker.ref, boot="", facts=WorkerFacts(), released=tuple(leases), partial=True)
+        with contextlib.suppress(LedgerUnavailable):  # the poll has been applied, and the next one resends the grants
+            await self._ledger.call(op)
 
     def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
         """Record whether a worker has free slots after its poll, and whether it is waiting for tasks."""

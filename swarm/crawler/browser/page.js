@@ -196,8 +196,9 @@ function install(willScroll, rowSelector) {
   wrap(Worker.prototype, "postMessage", (_, call, worker) => (trackReply(worker), call()));
   // A busy browser requests the next document some time after a script has asked for it. The request may be refused
   // without an event, so it too gets as long as a timer.
-  window.navigation?.addEventListener("navigate", ({ destination, signal }) => {
-    if (!destination.sameDocument) setTimeout(trackEvents(signal, ["abort"], "navigation"), MAX_TIMER_MS);
+  window.navigation?.addEventListener("navigate", ({ destination, downloadRequest, signal }) => {
+    if (destination.sameDocument || downloadRequest !== null) return;
+    setTimeout(trackEvents(signal, ["abort"], "navigation"), MAX_TIMER_MS);
   });
 
   // The first uncaught error in the site's own scripts. Those of advertisements and trackers rarely affect content.

@@ -636,7 +636,7 @@ class Uploads:
 
     def _with_payment_status(self, report: Done | Failed) -> Done | Failed:
         """Mark a result as paid if no voucher is outstanding, because a restored root may not know."""
-        if isinstance(report, Failed) or not self._term():  # never restored; older roots also reject the field
+        if isinstance(report, Failed) or not self._term():  # never restored
             return report
         return msgspec.structs.replace(report, accepted=report.accepted or not self._awaits_pay(report))
 
