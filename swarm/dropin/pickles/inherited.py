@@ -144,7 +144,8 @@ def _reduce_set(value: set[Any] | frozenset[Any]) -> tuple[object, ...] | None:
     if any(getattr(kind, name) is not getattr(base, name) for name in ("__iter__", "__reduce__", "__reduce_ex__")):
         return None
     members = tuple(list(value))  # noqa: C414 -- tuple() may collect garbage, and so switch threads, while it iterates
-    if all(one.__hash__ is object.__hash__ for one in set(map(type, members))):
+    member_kinds: set[Any] = set(map(type, members))
+    if all(one.__hash__ is object.__hash__ for one in member_kinds):
         return None  # the order depends on addresses, and so differs in each run too
     if _have_same_order(set(members), members):
         return None

@@ -39,20 +39,33 @@ class Sharing:
     def __init__(self, snapshot: Snapshot) -> None:
         self.digest = b""
         self._snapshot: Final = snapshot
-        self._keys: list[Global] = []
+        self._examined: Final[set[Global]] = set()
+        self._mutable: Final[set[Global]] = set()
 
     def update(self, values: Mapping[Global, object], branch: Fork | None) -> None:
         """Search again if there are new globals. ``branch`` has pickled them, and so has copied their pages already."""
         try:
-            keys = [key for key in sorted(values) if _list_roots(values[key])]
-            if len(keys) > 1 and keys != self._keys:
-                self._keys = keys
-                kept = list(filter(self._snapshot.is_kept, keys))
-                self.digest = _digest_values([values[key] for key in keys if key not in kept])
+            new = [key for key in values.keys() - self._examined if _has_mutable(values[key])]
+            self._examined.update(values)
+            self._mutable.update(new)
+            if new and len(self._mutable) > 1:
+                kept = set(filter(self._snapshot.is_kept, self._mutable))
+                self.digest = _digest_values([values[key] for key in sorted(self._mutable - kept)])
                 if len(kept) > 1:
-                    self.digest += (branch or self._snapshot.keep()).call(None, _digest_kept, kept)
+                    self.digest += (branch or self._snapshot.keep()).call(None, _digest_kept, sorted(kept))
         except Exception:  # noqa: BLE001 -- a fork can fail, and a metaclass may raise anything
             self.digest = os.urandom(16)
+
+
+def _has_mutable(value: object) -> bool:
+    """Return whether a value is or contains a mutable object."""
+    visited: set[int] = set()
+    level = _list_roots(value)
+    while level and all(issubclass(kind, _HOLDERS) for kind in set(map(type, level))):
+        holders = {id(one): one for one in level if id(one) not in visited}
+        visited.update(holders)
+        level = _list_members(list(holders.values()))
+    return bool(level)
 
 
 def _digest_kept(snapshot: Snapshot, keys: Iterable[Global]) -> bytes:
