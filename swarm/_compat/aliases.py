@@ -177,7 +177,7 @@ MOVED: Final = {
     "swarm.dropin.pickles.library_values": "swarm.dropin.imitation.library_values",
     "swarm.dropin.pickles.library_watch": "swarm.dropin.imitation.library_watch",
     "swarm.dropin.pickles.script": "swarm.dropin.imitation.script",
-    "swarm.dropin.pickles.set_order": "swarm.content.serialization.ordered_sets",
+    "swarm.dropin.pickles.set_order": "swarm.content.ordered_sets",
     "swarm.dropin.pickles.shared_arguments": "swarm.dropin.guest.shared_objects",
     "swarm.dropin.pickles.sources": "swarm.dropin.imitation.sources",
     "swarm.dropin.pickles.stores": "swarm.dropin.imitation.stores",

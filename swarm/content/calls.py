@@ -39,7 +39,7 @@ ISOLATED_LABEL: Final = "code-isolated"
 IN_PLACE_LABEL: Final = "sandbox:in-place"
 #: The worker says whether a drop-in's calls have changed the objects that their chunk shares.
 VERDICT_LABEL: Final = "sandbox:verdicts"
-#: A worker with this label loads the persistent IDs in a drop-in's globals, and has ``serialization.ordered_sets``.
+#: A worker with this label loads the persistent IDs in a drop-in's globals, and has ``ordered_sets``.
 REPLACEMENTS_LABEL: Final = "sandbox:replacements"
 #: A worker with this label reads ``Call.parts`` and ``TaskBody.arguments``.
 PARTS_LABEL: Final = "argument-parts"

@@ -6,7 +6,7 @@ They must therefore stay the same when the code moves. To move a function that i
 
 The format also includes the parameters of these functions, the keys of the settings that ``begin`` gets, and the steps
 of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with tasks and journals of version 0.4.0.
-Tasks that require ``REPLACEMENTS_LABEL`` may also name the functions of ``swarm.content.serialization.ordered_sets``.
+Tasks that require ``REPLACEMENTS_LABEL`` may also name the functions of ``swarm.content.ordered_sets``.
 """
 
 from __future__ import annotations

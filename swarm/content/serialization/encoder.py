@@ -25,12 +25,12 @@ from swarm.content.call_values import (
     suggest_lossless_conversion,
 )
 from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.ordered_sets import OrderedCopy
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import ARGUMENTS_TAG, NO_BUFFER, ROW_PADDING, ROWS_TAG, Position, RecordWriter
-from swarm.content.serialization.ordered_sets import OrderedCopy
 
 __all__: list[str] = []
 

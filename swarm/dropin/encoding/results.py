@@ -23,13 +23,13 @@ from typing import Any, Final
 
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, Rejection, TooLarge, name_type
 from swarm.content.dropin_format import ERROR, OBJECTS, PICKLE
+from swarm.content.ordered_sets import OrderedCopy
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.decoder import translate_errors
 from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import RESULT_TAG
-from swarm.content.serialization.ordered_sets import OrderedCopy
 from swarm.content.signed_pickles import is_signed_pickle, sign_pickle
 from swarm.dropin.encoding import result_classes as classes
 from swarm.dropin.encoding.result_conversions import Conversion, find_conversion

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Mapping
 from importlib.machinery import PathFinder
 from typing import Any, Final
 
-from swarm.content.serialization.ordered_sets import create_set, fill_set
+from swarm.content.ordered_sets import create_set, fill_set
 from swarm.dropin.encoding.definitions import Reduced
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.dropin.guest.layers import set_global
