@@ -1,0 +1,26 @@
+"""The code that guesses what calls inherit and use must not grow. ``swarm.dropin.imitation`` explains why."""
+
+import pytest
+
+from scripts.dev.api_snapshot import PROJECT
+
+#: The files of each mechanism below ``swarm/dropin``, and the limit on their lines. Never raise a limit.
+FROZEN = {
+    "imitation": (["imitation/**/*.py", "guest/batches.py"], 2748),
+    "local recorder": (
+        ["guest/hooks.py", "guest/local_recorder.py", "guest/witness.py", "resuming/local_tasks.py"],
+        1221,
+    ),
+}
+
+
+@pytest.mark.parametrize("name", FROZEN)
+def test_frozen_code_does_not_grow(name):
+    patterns, limit = FROZEN[name]
+    count = 0
+    for pattern in patterns:
+        files = list((PROJECT / "swarm" / "dropin").glob(pattern))
+        assert files, f"{pattern} has moved"
+        count += sum(len(file.read_bytes().splitlines()) for file in files)
+
+    assert count <= limit, "A difference outside the drop-ins' contract gets no new rule. To fix a bug, remove as much."
