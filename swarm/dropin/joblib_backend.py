@@ -60,7 +60,7 @@ class SwarmBackend(LokyBackend):  # type: ignore[misc]
     #: It is None if the processes are loky's. A fork of a process that has used OpenMP can hang.
     _context: Any = None
 
-    def __new__(cls, **options: Any) -> Any:
+    def __new__(cls, *_args: Any, **options: Any) -> Any:
         """Create joblib's own backend if a library needs that."""
         arguments = {name: options.pop(name) for name in _JOBLIB_ARGUMENTS if name in options}
         options.pop("maxtasksperchild", None)
