@@ -156,11 +156,15 @@ class ContentReader:
         known = {view.task for view in views if view.task in known and JOIN_KEY not in view.meta}
         wanted = {view.result: view.reason for view in views if view.task not in known and view.result is not None}
         cids = [cid for cid, reason in wanted.items() if reason not in DISCARDED]
-        received = {**received, **self.fetch_blocks([cid for cid, reason in wanted.items() if reason in DISCARDED])}
+        received = {**received, **self._fetch_discarded([cid for cid, reason in wanted.items() if reason in DISCARDED])}
         decode = cache(decode_manifest)
         blocks = self.fetch_results(cids, _list_records, received, decode=decode)
         read = partial(self.read_result, blocks=blocks, decode=decode, raw=raw)
         return (result_of(view, None) if view.task in known else read(view) for view in views)
+
+    def _fetch_discarded(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
+        """Download the manifests of discarded results, which are read only for their losses."""
+        return self.fetch_blocks(cids)
 
     def read_pages(self, results: Iterable[Result], *, with_responses: bool = False) -> list[Page]:
         stored = [(result, result.manifest.outcomes) for result in results if result.manifest]

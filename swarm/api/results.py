@@ -180,7 +180,7 @@ def result_of(
 
 
 def _read_losses(cid: Cid, content: Callable[[Cid, int], bytes], decode: ManifestDecoder) -> dict[str, int]:
-    """Return the losses of a discarded result's only page. An archive does not have its manifest."""
+    """Return the losses of a discarded result's only page. It has no rows, so an unreadable one is no problem."""
     try:
         manifest = decode(content(cid, MAX_MANIFEST_BYTES))
     except (PeerError, ApiError, ValueError) as exc:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -15,7 +15,7 @@ from swarm.content.manifest import decode_manifest
 from swarm.content.serialization.layout import locate_buffers
 from swarm.crawler.extract.parse import MAX_RECORDS
 from swarm.errors import InvalidArchive
-from swarm.model import Cid, TaskId
+from swarm.model import DISCARDED, Cid, TaskId
 from swarm.wire import MAX_META_BYTES, ResultView, encode
 
 __all__: list[str] = []
@@ -76,6 +76,8 @@ class ArchiveContentReader(ContentReader):
         decode: ManifestDecoder = decode_manifest,
         raw: bool = False,
     ) -> Result:
+        if view.reason in DISCARDED:
+            return result_of(view, None)
         subject = f"the result of task {view.task}"
         limit = RepeatLimit(subject, min(MAX_RECORDS * max(1, len(view.urls)), MAX_REPEATED_ROWS))
         read = partial(self._read_within, limit, blocks)
@@ -84,6 +86,9 @@ class ArchiveContentReader(ContentReader):
             _check_depth(subject, result)
             _check_meta(subject, result)
         return result
+
+    def _fetch_discarded(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
+        return {}  # an archive does not have them
 
     def _read_within(
         self, limit: RepeatLimit, blocks: Mapping[Cid, bytes], cid: Cid, max_bytes: int, *, is_value: bool = False
