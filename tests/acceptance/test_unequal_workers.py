@@ -107,10 +107,11 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
         titles = sorted(json.loads(line)["title"] for line in output.read_text().splitlines())
         assert titles == sorted(f"Tea {number} of {shop.address}" for shop in shops for number in range(ITEMS))
         tasks = list(root.api.tasks_of(job))
-        failures = Counter()
+        failures, grants = Counter(), Counter()
         for task in tasks:
             history = root.api.history(task["id"])
             assert_finished_once(history)
+            grants[task["id"]] = sum(event["move"] == "granted" for event in history)
             failures.update(
                 event.get("reason") or event["move"]
                 for event in history
@@ -122,5 +123,5 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
         assert {worker.address for worker in workers[:2]} <= earned.keys()
         assert root.api.count_credit() == len(tasks)
         messages = read_messages(subscriber)
-        announced = sum(task["id"].encode() in messages for task in tasks)
+        announced = sum(min(count, messages.count(f'"id":"{task}"'.encode())) for task, count in grants.items())
         assert earlier_gossip < count_gossip(root) <= announced
