@@ -2,6 +2,10 @@
 
 A free core goes to the party that holds the fewest, so a job at its share gets its own cores back, and its processes
 stay in use. Cores that cannot be divided equally rotate, but each first *stays* with a job until its start is repaid.
+
+For example, Alice and Bob share three cores, so the third rotates. Alice's first result on that core took 4 s, and her
+later calls take 1 s, so her start took 3 s. She keeps the core for 30 s, and then Bob gets it. If Bob's calls take a
+minute each, she keeps the core for two minutes instead, so that her short calls get as much time as his long calls.
 """
 
 from __future__ import annotations

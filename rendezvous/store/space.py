@@ -1,4 +1,9 @@
-"""The guard that keeps one job from filling the store. ``docs/reference/storage.md`` has its rules."""
+"""The guard that keeps one job from filling the store.
+
+When only the *headroom* is free, the running job with the largest results is paused. Part of the headroom is a
+*reserve* for small jobs: when only that is left, other large jobs are paused too. A job that stores less than the
+space that it leaves is never held up.
+"""
 
 from __future__ import annotations
 
