@@ -477,16 +477,25 @@ async def test_navigation_page_yields_no_row(spec: dict[str, Any]) -> None:
 
 
 async def test_start_page_includes_sitemap_links() -> None:
-    sitemap = reply(
-        b"<urlset><url><loc>http://a.example/listed</loc></url></urlset>", headers={"Content-Type": "text/xml"}
-    )
+    sitemap = reply(b"<urlset><url><loc>/listed</loc></url></urlset>", headers={"Content-Type": "text/xml"})
     pages = {"/": page("<h1>Start</h1>"), "/sitemap.xml": sitemap}
 
     execution, store, _ = await run(Crawl(), pages, ["/"], {"sitemaps": True})
-    assert json.loads(store.read(execution.outcomes[0].links))["links"] == ["http://a.example/listed"]
+    (outcome,) = execution.outcomes
+    assert json.loads(store.read(outcome.links))["links"] == [f"{outcome.url}listed"]
 
     without, store, _ = await run(Crawl(), {"/": page("<h1>Start</h1>")}, ["/"], {"sitemaps": True})
     assert "links" not in json.loads(store.read(without.outcomes[0].links))
+
+
+async def test_a_default_sitemap_of_another_host_gets_its_own_task() -> None:
+    body = b"<urlset><url><loc>http://a.example/listed</loc></url></urlset>"
+    pages = {"/": page("<h1>Start</h1>"), "/sitemap.xml": reply(body, headers={"Content-Type": "text/xml"})}
+
+    execution, store, _ = await run(Crawl(), pages, ["/"], {"sitemaps": True})
+
+    (outcome,) = execution.outcomes
+    assert json.loads(store.read(outcome.links))["sitemaps"] == [f"{outcome.url}sitemap.xml"]
 
 
 async def test_binary_response_is_stored_without_links() -> None:
