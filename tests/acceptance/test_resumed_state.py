@@ -107,7 +107,7 @@ def test_only_an_edit_that_calls_can_see_repeats_them(caller):
         results, marks = zip(*json.loads(done.stdout), strict=True)
         assert results == ([values[name] for name in EDITS],) * 2, (edit, done.stderr)
         assert (marks == earlier) == (edit in IDLE_EDITS), (edit, done.stderr)
-        assert "may" not in done.stderr
+        assert "may" not in done.stderr.replace("may have written files elsewhere", "")  # compute() runs a command
         earlier = marks
 
 
