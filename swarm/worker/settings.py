@@ -161,7 +161,7 @@ class WorkerSettings:
         "download timeout per page", option="fetch-timeout", default=60.0, parse=duration_s, unit="seconds"
     )
     contact: str | None = setting(
-        "URL or email address where site owners can reach you, sent in the User-Agent header",
+        "URL or email address where site owners can reach you, sent in the User-Agent or From header",
         default=None,
         parse=text,
         metavar="URL|MAIL",
