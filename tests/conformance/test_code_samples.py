@@ -63,6 +63,27 @@ def test_only_whole_lines_without_a_sign_get_one(code, expected):
 
 
 @pytest.mark.parametrize(
+    ("language", "code", "expected"),
+    [
+        ("git", "<span class='token deleted'>-old</span>\n same", "-old\n same"),
+        ("text", "<span class=del>-old</span>\n<span class=add>+new</span>\n - same", "-old\n+new\n - same"),
+        ("diff", "<i class=deleted>&lt; old</i>\n---\n<i class=inserted>&gt; new</i>", "< old\n---\n> new"),
+        ("html", "<del>&lt;br></del>\ntext", "-<br>\n text"),
+        ("yaml", "tags:\n<del>  - old</del>", " tags:\n-  - old"),
+    ],
+)
+def test_a_diff_has_each_sign_once(language, code, expected):
+    assert convert(f"<pre><code class=language-{language}>{code}</code></pre>") == f"```{language}\n{expected}\n```"
+
+
+@pytest.mark.parametrize("block", ["<h2>Tea</h2><p>It is hot.{}</p>", "<table><tr><th>Tea<tr><td>{}</table>"])
+def test_a_link_for_screen_readers_is_kept_away_from_headings(block):
+    link = "<a href=#note><span class=sr-only>Supported</span></a>"
+
+    assert f"[Supported]({URL}#note)" in convert(block.format(link))
+
+
+@pytest.mark.parametrize(
     ("tags", "language"),
     [
         ("<pre><code data-lang=c++>", "c++"),

@@ -47,6 +47,7 @@ _EMPHASIS: Final = "b, strong, i, em, s, del"
 _KEEPS_LINES: Final = re.compile(
     r"(?:white-space\s*:\s*|(?<!\S)whitespace-)(pre(?:-wrap|-line)?|break-spaces)(?![\w-])"
 )
+_HEADING: Final = ":is(h1, h2, h3, h4, h5, h6)"
 _PERMALINK_SIGN: Final = re.compile("[¶#§🔗\u200b\ue000-\uf8ff]?")
 #: The converter drops what is nested more than 1,024 deep, as on pages that never close a tag.
 _MAX_DEPTH: Final = 200
@@ -191,10 +192,11 @@ def _insert_lines(lines: Sequence[str | LexborNode], replaced: LexborNode) -> No
 
 def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> None:
     """Make links absolute, and remove the permalink signs of headings."""
+    of_headings = {link.mem_id for link in content.css(f"{_HEADING} a, {_HEADING} + a, a:has(+ {_HEADING})")}
     for link in reversed(content.css("a")):
         href = re.sub(r"[\t\n\r]", "", link.attributes.get("href") or "").strip()  # as browsers do
         text = link.text().strip()
-        if href.startswith("#") and _is_permalink(link):
+        if href.startswith("#") and _is_permalink(link, is_at_heading=link.mem_id in of_headings):
             link.decompose()
         elif not href or not text or href.lower().startswith(("javascript:", "data:")):
             link.unwrap(delete_empty=True)
@@ -204,11 +206,11 @@ def _resolve_links(content: LexborNode, resolve_url: Callable[[str], str]) -> No
                 del link.attrs["title"]
 
 
-def _is_permalink(link: LexborNode) -> bool:
-    """Return whether a link shows only a sign or an icon. Its name may be spelled out for screen readers."""
+def _is_permalink(link: LexborNode, *, is_at_heading: bool) -> bool:
+    """Return whether a link shows only a sign. In or beside a heading, it may also have a name for screen readers."""
     shown = text = link.text().strip()
     for part in link.iter():
-        if part.is_element_node and is_for_screen_readers(part.attributes):
+        if is_at_heading and part.is_element_node and is_for_screen_readers(part.attributes):
             shown = shown.replace(part.text().strip(), "", 1)
     return bool(text) and _PERMALINK_SIGN.fullmatch(shown.strip()) is not None
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Mapping, Sequence
 from typing import Final
 
@@ -81,11 +82,17 @@ def _add_diff_signs(block: LexborNode) -> None:
 
 
 def _lacks_signs(block: LexborNode, lines: Sequence[tuple[str, str]]) -> bool:
-    changed = [(sign, text) for sign, text in lines if sign != " " and text.strip()]
-    if not all(text.lstrip().startswith(sign) for sign, text in changed):
+    """Return whether a changed line does not print its sign at the margin."""
+    is_diff = block.css_first('[class*="language-diff"]') is not None
+    printed = {"+": ("+", ">"), "-": ("-", "<")} if is_diff else {"+": ("+",), "-": ("-",)}
+    texts = textwrap.dedent("\n".join(text for _, text in lines)).split("\n")
+    aligned = [(sign, text) for (sign, _), text in zip(lines, texts, strict=False) if text.strip()]
+    changed = [(sign, text) for sign, text in aligned if sign != " "]
+    if not all(text.startswith(printed[sign]) for sign, text in changed):
         return True
-    # Removed lines may also begin with a hyphen of their own, as in YAML.
-    return {sign for sign, _ in changed} == {"-"} and block.css_first('[class*="language-diff"]') is None
+    # A hyphen is not a sign if unchanged lines begin with one too, as in a YAML list.
+    has_bullets = any(sign == " " and text.startswith("- ") for sign, text in aligned)
+    return has_bullets and not is_diff and {sign for sign, _ in changed} == {"-"}
 
 
 def _read_lines(block: LexborNode, signs: Mapping[int, str]) -> list[tuple[str, str]]:
