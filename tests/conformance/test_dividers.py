@@ -118,6 +118,60 @@ def test_a_date_that_follows_the_title_stays_with_its_record(layout):
     assert read(html) == expected
 
 
+@pytest.mark.parametrize("title", ["Newsletter 1{} March 2024", "Weeknotes 2024-03-1{}", "Release 24.{}."])
+@pytest.mark.parametrize("summary", ["", "<p>All about tea and kettles, part {0}.</p>"])
+def test_a_title_with_a_date_is_not_a_divider(title, summary):
+    post = "<article><h2><a href=/p/{0}>{1}</a></h2><ul><li><a href=/u/{0}>Ann</a><li><a href=/c/{0}>News</a></ul>"
+    html = "".join(f"{post}{summary}</article>".format(n, title.format(n)) for n in range(1, 9))
+
+    assert read(html) == [(title.format(n), f"{URL}p/{n}", None) for n in range(1, 9)]
+
+
+def test_a_day_is_the_title_of_a_post_with_tags_and_a_text():
+    post = (
+        "<article><h2><a href=/p/{0}>1{0} March 2024</a></h2><ul><li><a href=/u/{0}>Ann</a><li><a href=/c/{0}>News</a>"
+        "</ul><p>All about tea and kettles, part {0}.</p></article>"
+    )
+
+    assert [url for _, url, _ in read("".join(map(post.format, range(8))))] == [f"{URL}p/{n}" for n in range(8)]
+
+
+def test_the_date_of_a_page_is_not_that_of_its_records():
+    html, expected = build(LAYOUTS["headings"], [8], "Updated {} March 2026")
+
+    assert read(html) == [(title, url, None) for title, url, _ in expected]
+
+
+@pytest.mark.parametrize("label", ["2026-03-{}", "Posted on {} March 2026"])
+@pytest.mark.parametrize("missing", [[3], [0, 3], [3, 7]], ids=str)
+@pytest.mark.parametrize("is_table", [False, True])
+def test_a_missing_date_below_a_record_shifts_no_others(is_table, missing, label):
+    below = "<tr><td colspan=3>{day}" if is_table else "<div class=date>{day}</div>"
+    page, _, record = LAYOUTS["wide cells" if is_table else "headings"]
+    html, expected = build((page, "{records}" + below, record), [1] * 8, label)
+    for n in missing:
+        html = html.replace(below.format(day=label.format(10 + n)), "")
+
+    # Without the last date, the page could also be one that starts in the middle of a day.
+    dated = set() if is_table or 7 in missing else set(range(8)).difference(missing)
+    assert read(html) == [(title, url, date if n in dated else None) for n, (title, url, date) in enumerate(expected)]
+
+
+def test_a_page_may_start_in_the_middle_of_a_day():
+    html, expected = build(LAYOUTS["headings"], COUNTS["1-2"])
+
+    assert read(html.replace("<h3>2026-03-10</h3>", "")) == [(*expected[0][:2], None), *expected[1:]]
+
+
+@pytest.mark.parametrize(("text", "title"), [("Fix <i>tea</i> {0}", "Fix tea {}"), ("", "5b0365b{}")])
+def test_a_commit_is_named_by_its_message_or_its_hash(text, title):
+    row = "<tr><td>Annabel Lee{0}<td><a href=/c/{0}>5b0365b{0}</a><td>" + text + "<td>2024-03-1{0}"
+
+    rows = read(f"<h1>Commits</h1><table>{''.join(map(row.format, range(8)))}</table>")
+
+    assert rows == [(title.format(n), f"{URL}c/{n}", f"2024-03-1{n}") for n in range(8)]
+
+
 def test_months_above_the_days_are_not_records():
     html, expected = build(LAYOUTS["headings"], COUNTS["1-2"] * 2)
     for day in (10, 13, 16, 19):
@@ -168,6 +222,17 @@ def test_a_day_is_a_section_of_a_table(cells):
     html, expected = build((LAYOUTS["header cells"][0], f"<tr>{cells}{{records}}", CELLS), COUNTS["1-2"])
 
     assert read_table(html, "Event", "_section") == [(title, date) for title, _, date in expected]
+
+
+@pytest.mark.parametrize(
+    ("name", "position"), [*itertools.product(["Calle 5 de Mayo", "Theresa May 2", "1.2."], [0, 1]), ("May 2", 1)]
+)
+def test_a_row_with_only_a_name_is_not_a_day(name, position):
+    rows = [("Lab", "1"), ("Main Street", "3")]
+    rows.insert(position, (name, None))
+    html = "".join(f"<tr><td>{first}<td>{second or ''}" for first, second in rows)
+
+    assert read_table(f"<table><tr><th>Name<th>Count{html}</table>", "Name", "Count") == rows
 
 
 def test_a_day_without_values_is_a_row_of_a_table_of_days():

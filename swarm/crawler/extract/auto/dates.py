@@ -23,6 +23,25 @@ _MONTH_NAMES: Final = (
     "december dec dezember dez décembre déc diciembre dic dicembre dezembro desember grudnia декабря",
 )
 _MONTHS: Final = {name: number for number, names in enumerate(_MONTH_NAMES, 1) for name in names.split()}
+#: In the same languages, and the names of days that are relative to the reader's.
+_DAY_NAMES: Final = (
+    "monday tuesday wednesday thursday friday saturday sunday today yesterday tomorrow",
+    "montag dienstag mittwoch donnerstag freitag samstag sonnabend sonntag heute gestern morgen",
+    "lundi mardi mercredi jeudi vendredi samedi dimanche",
+    "lunes martes miércoles jueves viernes sábado domingo",
+    "lunedì martedì mercoledì giovedì venerdì sabato domenica",
+    "segunda terça quarta quinta sexta feira",
+    "maandag dinsdag woensdag donderdag vrijdag zaterdag zondag",
+    "mandag måndag tirsdag tisdag onsdag torsdag fredag lørdag lördag søndag söndag",
+    "poniedziałek wtorek środa czwartek piątek sobota niedziela",
+    "понедельник вторник среда четверг пятница суббота воскресенье года",
+    "senin selasa rabu kamis jumat sabtu minggu",
+)
+#: Any start of a day's name is an abbreviation, such as "Tue" or "Tues". "Den" and "del" join the parts of a date.
+_DATE_WORDS: Final = frozenset(_MONTHS).union(
+    ("den", "del", "the"),
+    (name[:stop] for names in _DAY_NAMES for name in names.split() for stop in range(3, len(name) + 1)),
+)
 #: Earlier years are the placeholders of empty fields, such as 0001-01-01. So is the Unix epoch.
 _YEAR: Final = r"(?P<year>(?!1970-01-01)(?:1[89]|20)\d\d)(?!\d)"
 _DAY: Final = r"(?<!\d)(?P<day>\d\d?)(?:st|nd|rd|th|er|º)?"
@@ -41,15 +60,19 @@ _PATTERNS: Final = tuple(
 _DAY_FIRST: Final = re.compile(r"(?:cs|da|de|el|es|fi|fr|id|it|nb|nl|no|pl|pt|ro|ru|tr|uk|en-(?:au|gb|ie|in|nz))\b")
 _NUMBER: Final = re.compile(r"\d+")
 #: Shorter words, such as "de" and "th", only join the parts of a date.
-_WORD: Final = re.compile(r"[^\W\d]{3,}(?:-feira)?")
+_WORD: Final = re.compile(r"[^\W\d]{3,}")
+_CJK_WEEKDAY: Final = re.compile(r"星期.|.曜日|.요일")
 
 
 def is_day(text: str) -> bool:
-    """Return whether a text only names a day, as "Tuesday, 10 March" does. It need not be a complete date."""
-    if not 0 < len(_NUMBER.findall(text)) <= 3 or len(_WORD.findall(text)) > 2:
+    """Return whether a text only names a day, as "Tuesday, 10 March" does, but not "Meeting 10 March" or "1.2."."""
+    if not 0 < len(_NUMBER.findall(text)) <= 3:
+        return False
+    words = _WORD.findall(_CJK_WEEKDAY.sub(" ", text.lower()))
+    if not _DATE_WORDS.issuperset(words):
         return False
     # Any leap year completes the date, and any language that decides the order of day and month will do.
-    return any(find_dates(f"{text} 2000", "de"))
+    return any(find_dates(f"{text} 2000" if words else text, "de"))
 
 
 def find_dates(text: str, language: str = "") -> Iterator[tuple[str, int]]:

@@ -7,6 +7,7 @@ from 1, and ``_section``, in tables that have any, holds the full-width heading 
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse, groupby, pairwise
@@ -405,9 +406,12 @@ def _is_full_width(row: _Row, starts: list[int]) -> bool:
 
 
 def _find_day_rows(body: list[_Row]) -> set[int]:
-    """Return the ``mem_id`` of the rows that only name a day, unless the first column of the data has days too."""
+    """Return the ``mem_id`` of the rows that only name a day, if all data is below one and names no days itself."""
     days = {row.element.mem_id for row in body if not any(row.texts[1:]) and is_day(row.texts[0])}
-    names = [row.texts[0] for row in body if any(row.texts[1:])] if days else []
+    above = itertools.takewhile(lambda row: row.element.mem_id not in days, body)
+    if not days or any(any(row.texts[1:]) for row in above):
+        return set()
+    names = [row.texts[0] for row in body if any(row.texts[1:])]
     return days if names and not any(map(is_day, names)) else set()
 
 

@@ -57,13 +57,17 @@ def read_columns(
     numbers: NumberContext | None = None,
     encoding: Callable[[], str] = lambda: "utf-8",
     divider: Box | None = None,
+    message: str = "",
 ) -> dict[str, Any]:
     """Return a record's values.
 
     ``anchor`` is the record's own link, or else the record. With ``is_button``, the link's text is not a title.
     Nor are the ``shared`` texts, which all records have. A record without a date has that of its ``divider``.
+    A ``message`` replaces the link's text as the title.
     """
     title_box, title = find_title(layout, record, record if is_button else anchor, shared)
+    if message and title == layout.read_text(anchor):
+        title = message
     image = find_image(layout, record)
     date = _read_date(layout, record, title_box, language)
     if date is None and divider is not None:

@@ -21,8 +21,9 @@ __all__: list[str] = []
 MIN_RECORD_SHARE: Final = 0.8
 #: The records of a section are at most this deep in a wrapper, as in ``div > table > tbody > tr``.
 MAX_WRAPPERS: Final = 3
-#: These always title what follows them. A date in another element may be a field.
-_CAPTIONS: Final = HEADINGS - {"h1"} | {"dt", "tr"}
+#: These title what follows them. A date in another element may be a field.
+_TITLES: Final = HEADINGS - {"h1"} | {"dt"}
+_CAPTIONS: Final = _TITLES | {"tr"}
 
 
 class _Section(NamedTuple):
@@ -41,13 +42,19 @@ class Dividers:
         self._owners: dict[int, Box] = {}
         #: The first piece of text of each day's divider.
         self._days: set[int] = set()
+        #: The dividers that may belong to the record above them instead.
+        self._ambiguous: set[int] = set()
         for labels in _group_labels(layout):
             are_days = 2 * sum(is_day(layout.read_text(label)) for label in labels) >= len(labels)
             sections = _list_sections(layout, labels)
+            if _close_records(layout, sections):
+                continue
             if _divide_days(layout, sections) if are_days else _divide_topics(layout, sections):
                 self._labels.update(label.index for label in labels)
                 self._owners.update((box.index, section.label) for section in sections for box in section.boxes)
                 self._days.update(label.text_start for label in labels if are_days)
+                if labels[0].tag not in _TITLES and _follows_record(layout, sections):
+                    self._ambiguous.update(label.index for label in labels)
 
     def __contains__(self, box: Box) -> bool:
         return box.index in self._labels
@@ -56,6 +63,11 @@ class Dividers:
         """Return the divider of the section that a record is in."""
         lineage = itertools.islice(record.iter_lineage(), MAX_WRAPPERS + 1)
         return next((self._owners[box.index] for box in lineage if box.index in self._owners), None)
+
+    def find_caption(self, record: Box) -> Box | None:
+        """Return the divider above a record, unless it may describe the previous record."""
+        divider = self.find_above(record)
+        return None if divider is None or divider.index in self._ambiguous else divider
 
     def is_next(self, box: Box, record: Box) -> bool:
         """Return whether a later sibling of a record ends its section."""
@@ -109,6 +121,30 @@ def _list_sections(layout: Layout, labels: Sequence[Box]) -> list[_Section]:
 def _is_outer_heading(layout: Layout, box: Box, label: Box) -> bool:
     is_outer = box.tag in HEADINGS and (label.tag not in HEADINGS or box.tag <= label.tag)
     return is_outer and not layout.find_href(box)
+
+
+def _follows_record(layout: Layout, sections: Sequence[_Section]) -> bool:
+    """Return whether the first label is below a record like those in the sections."""
+    first = sections[0].label
+    boxes = next((section.boxes for section in sections if section.boxes), None)
+    if not boxes:
+        return False
+    above = [box for box in layout.iter_children(first.parent or first) if box.size and box.index < first.index]
+    has_link = bool(layout.find_href(boxes[0]))
+    return any(
+        _is_alike(box, boxes[0]) and bool(layout.find_href(box)) == has_link and not box.element.css_first("th")
+        for box in above[-len(boxes) :]
+    )
+
+
+def _close_records(layout: Layout, sections: Sequence[_Section]) -> bool:
+    """Return whether labels are parts of their records: one is above the first label, and none is below the last."""
+    if sections[0].label.tag == "tr":  # it would become a record of its own
+        return False
+    starts = [section.boxes[0] for section in sections if section.boxes]
+    if any(_is_alike(box, starts[0]) for box in sections[-1].boxes):
+        return False
+    return _follows_record(layout, sections)
 
 
 def _divide_topics(layout: Layout, sections: Sequence[_Section]) -> bool:
@@ -174,7 +210,8 @@ def _unwrap(layout: Layout, sections: Sequence[_Section]) -> list[_Section]:
     for section in (one for one in sections if one.boxes):
         children = [box for box in layout.iter_children(section.boxes[0]) if box.size and box.tag != "thead"]
         is_list = children and section.boxes[0].tag != "tr" and all(_is_alike(box, children[0]) for box in children)
-        if not is_list or (section.is_closed and len(section.boxes) > 1):
+        # The rest of the page may follow the last wrapper. Any other that has siblings is part of a record.
+        if not is_list or (len(section.boxes) > 1 and section is not sections[-1]):
             return []
         unwrapped.append(section._replace(boxes=children))
     return unwrapped
@@ -184,10 +221,9 @@ def _alternate(layout: Layout, sections: Sequence[_Section]) -> bool:
     """Return whether each label is followed by one record, and the first label is above all of them."""
     if not all(section.boxes and (len(section.boxes) == 1 or not section.is_closed) for section in sections):
         return False
-    first, records = sections[0].label, [section.boxes[0] for section in sections]
-    above = [box for box in layout.iter_children(first.parent or first) if box.size and box.index < first.index]
-    if above and _is_alike(above[-1], records[0]) and not above[-1].element.css_first("th"):
+    if _follows_record(layout, sections):
         return False
+    records = [section.boxes[0] for section in sections]
     return all(_is_alike(box, records[0]) for box in records) and _look_like_records(layout, records)
 
 

@@ -19,6 +19,7 @@ from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.features import MAX_RELATED, describe_list
 from swarm.crawler.extract.auto.lists.links import find_own_links
 from swarm.crawler.extract.auto.lists.lone import find_lone_record
+from swarm.crawler.extract.auto.lists.messages import find_messages
 from swarm.crawler.extract.auto.lists.pattern import Pattern
 from swarm.crawler.extract.auto.page_types import AutoRow
 from swarm.crawler.extract.html_tree import HtmlPage
@@ -65,6 +66,8 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
     if pattern:
         records = _apply_pattern(context, records, Pattern.parse(pattern))
     shared = find_shared_texts(layout, records)
+    links = find_own_links(layout, records)
+    messages = find_messages(layout, records, [link.box for link in links])
     return [
         AutoRow(
             read_columns(
@@ -77,12 +80,13 @@ def find_records(page: HtmlPage, data: PageData, *, pattern: str = "") -> list[A
                 numbers=data.numbers,
                 is_button=is_button,
                 shared=shared,
-                divider=context.dividers.find_above(record),
+                divider=context.dividers.find_caption(record),
+                message=messages.get(record, ""),
             ),
             record.element,
             unreadable=data.numbers.finish_row(),
         )
-        for record, (link, is_button) in zip(records, find_own_links(layout, records), strict=True)
+        for record, (link, is_button) in zip(records, links, strict=True)
     ]
 
 

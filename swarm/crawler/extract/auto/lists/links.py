@@ -19,14 +19,13 @@ MIN_DISTINCT: Final = 0.7
 MAX_HEADING_LEVELS: Final = 3
 #: A record's own link is among its first ones.
 MAX_LINKS: Final = 30
-_HASH: Final = re.compile(r"\[?(?=[a-f]*\d)[0-9a-f]{7,64}\]?")
 _OTHER_BUTTON: Final = re.compile(r"\b(?:download|pdf|edit)\b", re.IGNORECASE)
 
 
 class OwnLink(NamedTuple):
     #: The link, or the record if it has none.
     box: Box
-    #: Its text does not name the record: it is a hash, or other records have the same, such as "Read more".
+    #: Other records have the same text in its place, such as "PDF" or "Read more".
     is_button: bool
 
 
@@ -98,7 +97,7 @@ def _describe(layout: Layout, links: Sequence[Box]) -> _Position:
     is_button = len(links) > 1 and len(texts) == 1 and texts != {""}
     return _Position(
         is_own=len({box.href for box in links}) >= MIN_DISTINCT * len(links),
-        is_button=is_button or (all(map(_HASH.fullmatch, texts)) and not all(map(str.isdigit, texts))),
+        is_button=is_button,
         weight=all(map(_opens_record, texts)) if is_button else sum(map(len, texts)),
     )
 
