@@ -1,7 +1,7 @@
 """Cool-off periods and quarantine for a worker that a host has blocked or rate-limited.
 
 Records are kept per (worker, host), so the worker can still serve other sites. A report with ``Retry-After`` is a rate
-limit, for which all workers wait. Any other report is a strike, which does not slow down other workers unless it is
+limit, which all workers obey. Any other report is a strike, which does not slow down other workers unless it is
 confirmed. Consecutive strikes on different pages lead to quarantine. Concurrent requests count as one strike.
 """
 
@@ -31,6 +31,8 @@ REQUEUE_RESTRICTION_S: Final = 3_600.0
 MIN_WAIT_S: Final = 1.0
 #: The root cannot verify a report, so an untrusted worker's alone stops the other workers for at most this long.
 MAX_UNCONFIRMED_WAIT_S: Final = 300.0
+#: An idle worker polls this often. A shorter cool-off holds the host, so that its reopening wakes the worker.
+_HEARTBEAT_S: Final = 10.0
 
 
 @attrs.frozen(kw_only=True)
@@ -164,10 +166,11 @@ def confirmed_until(record: HostRecord, others: Iterable[HostRecord], *, now: fl
     return min(record.held_until, max(confirmations))
 
 
-def shared_wait_s(record: HostRecord, *, is_trusted: bool, now: float) -> float:
-    """Return how long all workers wait after a rate limit, given the record of the worker that reported it."""
-    wait_s = (record.held_until or now) - now
-    return wait_s if is_trusted else min(wait_s, MAX_UNCONFIRMED_WAIT_S)
+def shared_wait_s(record: HostRecord, *, retry_after_s: float, is_trusted: bool, now: float) -> float:
+    """Return how long all workers wait: as the site asked, although the reporter's own wait may have doubled."""
+    own_wait_s = (record.held_until or now) - now
+    wait_s = own_wait_s if own_wait_s < _HEARTBEAT_S else max(retry_after_s, MIN_WAIT_S)
+    return min(wait_s, RETRY_AFTER_CAP_S if is_trusted else MAX_UNCONFIRMED_WAIT_S)
 
 
 def share_left(workers: int) -> float:

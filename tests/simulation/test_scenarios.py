@@ -59,10 +59,10 @@ def test_false_block_reports_do_not_slow_honest_workers(tmp_path: Path) -> None:
 
 @pytest.mark.exhaustive
 def test_false_retry_after_costs_honest_workers_five_minutes(tmp_path: Path) -> None:
-    options = {"hosts": 2, "workers": 4}
-    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, seconds=400.0, **options)
-    with_liar = count_honest_completions(new_database(tmp_path / "liar.sqlite"), liars=1, seconds=700.0, **options)
-    assert with_liar >= 0.9 * alone
+    options = {"seconds": 4_500.0, "rate_per_s": 0.1, "hosts": 1, "workers": 2}
+    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **options)
+    with_liar = count_honest_completions(new_database(tmp_path / "liar.sqlite"), liars=1, **options)
+    assert with_liar >= 0.9 * alone, "the liar reports again after an hour, which must cost nothing"
 
 
 @pytest.mark.exhaustive

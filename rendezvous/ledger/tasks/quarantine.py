@@ -13,10 +13,11 @@ from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy import budget
-from rendezvous.policy.egress import FLAGGED_AFTER
+from rendezvous.policy.egress import FLAGGED_AFTER, are_different_networks
 from rendezvous.policy.quarantine import (
     CLEAN,
     REQUEUE_RESTRICTION_S,
+    WINDOW_S,
     HostRecord,
     confirmed_until,
     has_recovered,
@@ -44,6 +45,10 @@ RECORDS_OF_HOST = Sql("""
     SELECT worker, host, held_until, held_why, prefix, reports, careful, changed_at, quarantined_until, quarantined_by,
            quarantined_why, quarantines
     FROM records WHERE host = :host AND (held_until > :now OR quarantined_until > :now)
+""")
+_RECENTLY_HELD = Sql("""
+    SELECT records.worker, workers.address, records.prefix FROM records JOIN workers ON workers.n = records.worker
+    WHERE records.host = :host AND records.held_until > :since
 """)
 UPDATE_BUDGET = Sql("UPDATE workers SET budget = :budget, accepted = :accepted WHERE n = :n")
 
@@ -100,7 +105,10 @@ def handle_block_report(tx: Transaction, report: Report) -> None:
         is_retry=report.is_retry,
     )
     if report.retry_after_s is not None:
-        _obey_rate_limit(tx, report, record)
+        is_trusted = worker.ref.address in tx.rule_cache.trusted
+        if is_trusted or _is_credible(tx, report):
+            wait_s = shared_wait_s(record, retry_after_s=report.retry_after_s, is_trusted=is_trusted, now=tx.now)
+            _obey_rate_limit(tx, report, wait_s=wait_s)
     rows = tx.db.rows(RECORDS_OF_HOST, host=host, now=tx.now)
     others = [record_of(columns) for columns in rows if columns[0] != worker.n]
     until = confirmed_until(record, others, now=tx.now)
@@ -114,10 +122,25 @@ def handle_block_report(tx: Transaction, report: Report) -> None:
         tx.rule_cache.save_record(worker.n, host, record)
 
 
-def _obey_rate_limit(tx: Transaction, report: Report, record: HostRecord) -> None:
+def _is_credible(tx: Transaction, report: Report) -> bool:
+    """Check whether an untrusted worker's rate limit applies to the others.
+
+    Its first report within the window does. Further ones need evidence, or it could hold the host indefinitely: the
+    host must also have refused a worker in another network, or every other worker that could run the task.
+    """
+    worker = report.worker
+    held = tx.db.rows(_RECENTLY_HELD, host=report.row.host, since=tx.now - WINDOW_S)
+    if all(address != worker.ref.address for _, address, _ in held):
+        return True
+    if any(address != worker.ref.address and are_different_networks(net, worker.prefix) for _, address, net in held):
+        return True
+    refused = {worker.n} | {number for number, _, _ in held}
+    return all(other.n in refused for other in tx.workers(tx.fleet.eligible(report.row.requirements, now=tx.now)))
+
+
+def _obey_rate_limit(tx: Transaction, report: Report, *, wait_s: float) -> None:
     """Hold a host for all workers, and lower its rate once for all the requests that were in flight."""
     row, address = report.row, report.worker.ref.address
-    wait_s = shared_wait_s(record, is_trusted=address in tx.rule_cache.trusted, now=tx.now)
     bucket = tx.hosts.host(row.host).bucket
     held_until = bucket.held_until or 0.0
     if held_until <= (row.granted_at or tx.now):

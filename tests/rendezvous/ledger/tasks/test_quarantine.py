@@ -150,6 +150,54 @@ def test_a_trusted_worker_holds_the_others_for_up_to_an_hour(tmp_path: Path) -> 
     world.close()
 
 
+def is_host_held(world: World) -> bool:
+    return bool((world.value("SELECT held_until FROM hosts WHERE host = 'site.test'") or 0.0) > world.now)
+
+
+@pytest.mark.parametrize(("pause_s", "holds"), [(361.0, 1), (2_101.0, 4)])
+def test_an_untrusted_worker_holds_the_others_once_in_half_an_hour(fleet: Fleet, pause_s: float, holds: int) -> None:
+    fleet.world.submit(*(new_task() for _ in range(9)))
+    held = []
+    for _ in range(4):
+        fleet.claim(BOB, 0)
+        fleet.fail(ALICE, fleet.claim(ALICE)[0], retry_after_s=300.0)
+        held.append(is_host_held(fleet.world))
+        fleet.world.advance(pause_s)
+    assert held == [True] * holds + [False] * (4 - holds)
+
+
+def test_retained_leases_do_not_extend_a_hold(fleet: Fleet) -> None:
+    fleet.world.submit(new_task(), new_task(), new_task())
+    first, second = fleet.claim(ALICE, 2)
+    fleet.fail(ALICE, first, retry_after_s=300.0)
+    fleet.world.advance(20.0)
+    fleet.claim(BOB, 0)
+    fleet.fail(ALICE, second, retry_after_s=300.0)
+    assert fleet.world.reader.openings(fleet.world.now)[0] == fleet.world.now + 280.0
+
+
+@pytest.mark.parametrize("other", [BOB, CAROL])
+def test_repeated_limits_hold_the_host_if_other_workers_get_them_too(fleet: Fleet, other: WorkerRef) -> None:
+    fleet.world.submit(*(new_task() for _ in range(9)))
+    for worker in (ALICE, other, ALICE, ALICE):
+        fleet.claim(other, 0)
+        fleet.fail(worker, fleet.claim(worker)[0], retry_after_s=45.0)
+        assert is_host_held(fleet.world)
+        fleet.world.advance(200.0)
+
+
+def test_the_others_do_not_share_a_doubled_wait(tmp_path: Path) -> None:
+    world = World(tmp_path / "trusting.sqlite", attrs.evolve(FAST, trusted_workers=frozenset({ALICE.address})))
+    world.submit(*(new_task() for _ in range(9)))
+    for _ in range(3):
+        world.advance(50.0)
+        world.fail(ALICE, world.claim(ALICE)[0], "blocked", retry_after_s=5.0)
+    world.advance(5.0)
+    assert not world.claim(ALICE)
+    assert world.claim(BOB)
+    world.close()
+
+
 def test_host_is_held_in_full_when_another_network_confirms(fleet: Fleet) -> None:
     tasks = fleet.world.submit(*(new_task() for _ in range(5)))
     leases = {worker: fleet.claim(worker)[0] for worker in (ALICE, CAROL, BOB)}
