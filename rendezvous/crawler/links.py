@@ -129,6 +129,7 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
         feeds=outlinks.feeds,
         actions=outlinks.actions,
         translations=outlinks.translations,
+        scripted=outlinks.scripted,
         problems=outlinks.problems,
         progress=outlinks.progress,
     )

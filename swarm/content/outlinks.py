@@ -76,3 +76,5 @@ class Outlinks(Response, frozen=True, kw_only=True):
     progress: Progress | None = None
     #: The links that are declared as translations and have a query, such as ``/?lang=de``.
     translations: _Urls = ()
+    #: The ``actions`` that are suspect only because a script or a late refresh leads to them.
+    scripted: _Urls = ()

@@ -60,7 +60,9 @@ class SharedCookies:
         self._watch = watch
         is_discovered = grant.task.spec.get("depth") and "step" not in grant.task.spec
         query = grant.task.url.partition("?")[2] if is_discovered else ""
-        self._query_values = {value.lower() for _, value in parse_qsl(query.replace(";", "&"))}
+        values = {value.lower() for _, value in parse_qsl(query.replace(";", "&"))}
+        # A URL is not a setting: login pages store the page to return to.
+        self._query_values = {value for value in values if not value.startswith(("/", "http://", "https://"))}
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
         """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""

@@ -845,3 +845,18 @@ def test_the_targets_of_scripts_obey_the_scope_and_robots_txt(site, crawl):
     assert run.is_complete
     assert not run.report.gaps
     assert not run.served.requests.keys() & {"/secret", "/excluded", "/logout"}
+
+
+def test_a_crawl_with_credentials_skips_the_targets_of_scripts_unless_they_are_linked(site, crawl):
+    script = "<script>$('#o').click(() => location = '/exit.php'); $('#b').click(() => location = '/old/')</script>"
+    items = site.items("/p/{}", 12)
+    site.pages["/"] = html(script, *items[:6], "/archive")
+    site.pages["/archive"] = Response(html("Archive", "/old/").body, headers=(("Refresh", "1800; url=/?timeout=1"),))
+    site.page("/old/", *items[6:])
+
+    run = crawl(request=RequestOptions(cookies={"member": "1"}))
+
+    assert run.is_complete
+    assert not run.report.gaps
+    assert not run.served.requests.keys() & {"/exit.php", "/?timeout=1"}
+    assert run.report.find("scripted").count == 2

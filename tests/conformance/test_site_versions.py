@@ -85,6 +85,16 @@ def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
     assert crawl().report.find("switched_version").count == 3
 
 
+def test_a_stored_return_url_is_not_a_setting(site, crawl):
+    site.pages["/enter?redirect_to=%2Fp%2F1"] = set_cookie(html("<h1>Welcome</h1>"), "back=%2Fp%2F1")
+    site.page("/", *site.pages)
+
+    run = crawl()
+
+    assert run.served.requests["/enter?redirect_to=%2Fp%2F1"] == 1
+    assert not run.report.find("switched_version")
+
+
 @pytest.mark.parametrize("location", [None, "/", "/elsewhere"])
 def test_a_switch_is_reported_although_its_page_is_dropped(site, crawl, location):
     fill_shop(site, '<a href="/?money=sek">kr</a>', lambda cookies: "money=sek" in cookies)

@@ -139,6 +139,7 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     steps: tuple[Step, ...] = ()
     progress: Progress | None = None
     translations: tuple[str, ...] = ()
+    scripted: tuple[str, ...] = ()
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):

@@ -112,7 +112,8 @@ class Crawl:
         previous = _read_previous(task, spec)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
-        tools = prepare_accept(tools, spec.selectors, spec.each)
+        if not spec.is_sitemap:
+            tools = prepare_accept(tools, spec.selectors, spec.each)
         if spec.is_step:
             page_tools = prepare_fetch(task, spec, prepare_link(spec.step, tools))
         else:
@@ -223,7 +224,7 @@ async def _parse_and_store(
     page, parsed = await _parse_page(capture, task, spec, tools, parser)
     tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
-    outlinks = _add_header_link(outlinks, page, has_session=task.request is not None)
+    outlinks = _add_header_link(outlinks, page)
     return await _store_parsed(page, parsed, outlinks, spec, tools)
 
 
@@ -311,17 +312,26 @@ def _has_unread_pages(page: Capture, outlinks: Outlinks, spec: CrawlSpec) -> boo
     return _is_json(page) and not outlinks.links and announces_more(page, is_first=not spec.depth, each=counted)
 
 
-def _add_header_link(outlinks: Outlinks, capture: Capture, *, has_session: bool) -> Outlinks:
+def _add_header_link(outlinks: Outlinks, capture: Capture) -> Outlinks:
     """Add the next page of a JSON API, from the ``Link`` header, or the target of another page's ``Refresh``."""
     headers = read_headers(capture)
+    is_scripted = False
+    url = None
     if _is_json(capture):
         url = read_link_header(headers.get("link", "")).get("next")
-    else:
-        url = parse_refresh(headers.get("refresh", ""), has_session=has_session)
+    elif target := parse_refresh(headers.get("refresh", "")):
+        url = target.href
+        is_scripted = target.is_scripted
     if not url:
         return outlinks
-    links = (*outlinks.links[: MAX_LINKS - 1], *resolve_all(capture.final_url, [url]))
-    return msgspec.structs.replace(outlinks, links=tuple(dict.fromkeys(links)))
+    added = [link for link in resolve_all(capture.final_url, [url]) if link not in outlinks.links]
+    if not added:
+        return outlinks
+    if is_scripted:
+        actions = (*outlinks.actions[: MAX_LINKS - 1], *added)
+        scripted = (*outlinks.scripted[: MAX_LINKS - 1], *added)
+        outlinks = msgspec.structs.replace(outlinks, actions=actions, scripted=scripted)
+    return msgspec.structs.replace(outlinks, links=(*outlinks.links[: MAX_LINKS - 1], *added))
 
 
 def _without_rows(outlinks: Outlinks, capture: Capture) -> Outlinks:

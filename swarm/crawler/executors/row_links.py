@@ -79,7 +79,7 @@ def prepare_link(step: Step | None, tools: Tools) -> Tools:
         return tools
     options: dict[str, Any] = {"spelling": step.spelling}
     if step.role == "file":
-        options |= {"referrer": step.source or step.origin, "open_writer": tools.open_writer}
+        options |= {"referrer": step.source or step.origin, "open_writer": tools.open_writer, "accept": None}
     fetch = partial(download, **options)
     return attrs.evolve(tools, fetch=fetch, download=fetch)
 

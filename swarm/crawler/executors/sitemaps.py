@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from functools import partial
 from itertools import zip_longest
 from typing import Final
 
@@ -41,7 +42,8 @@ async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parse
     default = canonical(join_url(url, "/sitemap.xml"))
     checked = replace(outlinks, problems={**outlinks.problems, default: DEFAULT_SITEMAP})
     try:
-        capture = await (tools.download(default, is_sitemap=True) if tools.download else tools.fetch(default))
+        fetch = partial(tools.download, is_sitemap=True, accept=None) if tools.download else tools.fetch
+        capture = await fetch(default)
         check_status(capture, DEFAULT_OK_STATUS)
         parsed = await parser.extract(capture, {}, links={"url": default, "is_sitemap": True})
     except (TaskFailed, TaskDeferred) as exc:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import unquote_plus
+
+if TYPE_CHECKING:
+    from selectolax.lexbor import LexborNode
 
 _LOGOUT: Final = r"(?:log|sign)[-_ ]?(?:out|off)|abmelden|ausloggen|d[eé]connexion|cerrar[-_ ]sesi[oó]n|выход|выйти"
 _VERB: Final = (
@@ -32,6 +35,9 @@ _CSRF_TOKEN: Final = re.compile(
 )
 _LOGOUT_COMMAND: Final = re.compile(rf"(?:[a-z]+[-_. ]?)?(?:{_LOGOUT})(?:\.[a-z]{{2,6}})?", re.IGNORECASE)
 _SEPARATOR: Final = re.compile(r"[/?&=;:]")
+#: Rails, Turbo and Yii send such links as POST or DELETE requests.
+_ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
+_CONFIRMATION: Final = re.compile(r"(?:confirm|swal(?:\.fire)?)\s*+\(", re.IGNORECASE)
 
 
 def is_logout_url(url: str) -> bool:
@@ -49,6 +55,17 @@ def is_action_url(url: str) -> bool:
 def is_action_label(label: str) -> bool:
     """Check whether the text of a link names a command."""
     return _COMMAND.fullmatch(label.strip()) is not None
+
+
+def is_action_element(node: LexborNode) -> bool:
+    """Check whether a link or a button is labelled with a command, or asks for confirmation."""
+    attributes = node.attributes
+    if not _ACTION_ATTRIBUTES.isdisjoint(attributes):
+        return True
+    if any(_CONFIRMATION.search(attributes.get(name) or "") for name in ("onclick", "href")):
+        return True
+    labels = (node.text(), attributes.get("value"), attributes.get("title"), attributes.get("aria-label"))
+    return any(is_action_label(label) for label in labels if label)
 
 
 def _split(url: str) -> list[str]:

@@ -19,12 +19,12 @@ from msgspec.structs import replace
 
 from swarm.content.losses import LossCode, LossLog
 from swarm.content.outlinks import MAX_LINKS, MAX_PROBLEMS, Outlinks
-from swarm.crawler.extract.actions import is_action_label
+from swarm.crawler.extract.actions import is_action_element
 from swarm.crawler.extract.fingerprint import fingerprint
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.load_more import MIN_ROWS, find_button
 from swarm.crawler.extract.page_data import encode_query
-from swarm.crawler.extract.script_links import list_targets
+from swarm.crawler.extract.script_links import Target, list_targets
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.crawler.links.scope import strip_visitor_parameters
 from swarm.crawler.links.skips import Skip
@@ -45,8 +45,6 @@ _PLAIN_PATH: Final = re.compile(r"/?+(?:[\w~+,=-][\w.~+,=-]*+/?+)++", re.ASCII)
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
 #: Once a text is known to list URLs, these may also be relative or have spaces, as in an XML sitemap.
 _LISTED_URL: Final = re.compile(r"^[ \t\ufeff]*((?:https?://|/\w)[^\t\r\n<>]*)", re.MULTILINE | re.IGNORECASE)
-#: Rails, Turbo and Yii send such links as POST or DELETE requests.
-_ACTION_ATTRIBUTES: Final = frozenset({"data-method", "data-turbo-method", "data-confirm"})
 _MAX_INVALID_URL_CHARS: Final = 200
 _HEADINGS: Final = "h1[id], h2[id], h3[id], h4[id], h5[id], h6[id]"
 #: A hash route that may name a heading, such as ``#/guide?id=install``.
@@ -61,6 +59,18 @@ class _Reference(Struct, frozen=True, gc=False):
     is_action: bool = False
     is_sitemap: bool = False
     is_translation: bool = False
+    is_scripted: bool = False
+
+    def list_names(self) -> Iterator[str]:
+        """Yield the fields of ``Outlinks`` that describe this reference."""
+        if self.is_feed:
+            yield "feeds"
+        if self.is_action:
+            yield "actions"
+        if self.is_translation:
+            yield "translations"
+        if self.is_scripted:
+            yield "scripted"
 
 
 def extract_links(
@@ -110,9 +120,11 @@ def extract_links(
     noindex = bool(directives & {"noindex", "none"})
     name = canonical(url, keep_route=keep_routes)
     nofollow = bool(directives & {"nofollow", "none"})
-    references = (
-        [] if is_sitemap else [*_html_references(page, text, functools.cache(encoding), nofollow, finds_actions)]
-    )
+    references: list[_Reference] = []
+    if not is_sitemap:
+        encoding = functools.cache(encoding)
+        references += _html_references(page, encoding, nofollow, finds_actions)
+        references += _target_references(list(list_targets(page, text)), [*references], encoding, base, nofollow)
     if keep_routes:
         references = _drop_heading_ids(references, page, url=name)
     is_list = records.count(b"\n") >= MIN_ROWS and not is_sitemap
@@ -186,12 +198,11 @@ def _add_links(
             lists["nofollow"][link] = None
         else:
             links.setdefault(link, reference.modified)
-        if reference.is_feed:
-            lists["feeds"][link] = None
-        if reference.is_action:
-            lists["actions"][link] = None
-        if reference.is_translation:
-            lists["translations"][link] = None
+        for name in reference.list_names():
+            lists[name][link] = None
+    scripted = {link: None for link in lists["scripted"] if link not in lists["actions"]}
+    lists["scripted"] = scripted
+    lists["actions"] |= scripted  # older roots know only the actions
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
     modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}
@@ -220,7 +231,7 @@ def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | 
 
 
 def _html_references(
-    page: HtmlPage, text: str, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
+    page: HtmlPage, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
 ) -> Iterator[_Reference]:
     for node in page.elements(_LINKS):
         attributes = node.attributes
@@ -229,14 +240,30 @@ def _html_references(
         if node.tag == "link" and not (is_feed or "hreflang" in attributes or "next" in rel or "prev" in rel):
             continue
         href = _normalize(attributes.get("href") or attributes.get("src") or attributes.get("data") or "", encoding)
-        is_action = finds_actions and (is_action_label(node.text()) or not _ACTION_ATTRIBUTES.isdisjoint(attributes))
+        is_action = finds_actions and is_action_element(node)
         is_nofollow = nofollow or "nofollow" in rel
         is_translation = "hreflang" in attributes and "?" in href
         yield _Reference(
             href, is_nofollow=is_nofollow, is_feed=is_feed, is_action=is_action, is_translation=is_translation
         )
-    for target in list_targets(page, text, has_session=finds_actions):
-        yield _Reference(_normalize(target, encoding), is_nofollow=nofollow)
+
+
+def _target_references(
+    targets: list[Target], links: list[_Reference], encoding: Callable[[], str], base: str, nofollow: bool
+) -> Iterator[_Reference]:
+    """Yield the targets that are not among the links. A link says more about its URL than a script does."""
+    if not targets:
+        return
+    linked = {_resolve(base, href, keep_route=True) for href in {link.href for link in links}}
+    for target in targets:
+        href = _normalize(target.href, encoding)
+        if _resolve(base, href, keep_route=True) not in linked:
+            yield _Reference(
+                href,
+                is_nofollow=nofollow or target.is_nofollow,
+                is_action=target.is_action,
+                is_scripted=target.is_scripted,
+            )
 
 
 def _normalize(href: str, encoding: Callable[[], str]) -> str:

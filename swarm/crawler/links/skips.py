@@ -22,6 +22,7 @@ class Skip(StrEnum):
     TRAP = "trap"
     VIEW = "view"
     ACTION = "action"
+    SCRIPTED = "scripted"
     LOGOUT = "logout"
     LOGIN = "login_link"
     REWRITTEN = "rewritten"
@@ -99,6 +100,7 @@ DESCRIPTIONS: Final[dict[str, str]] = {
     Skip.TRAP: "similar URLs led to no new rows",
     Skip.VIEW: "similar feeds or sorted and filtered views had no new rows",
     Skip.ACTION: "might change data or end your session",
+    Skip.SCRIPTED: "used only by a script or a timer, so it might change data or end your session",
     Skip.LOGOUT: "would log you out",
     Skip.LOGIN: "the same login page with another return address",
     Skip.REWRITTEN: "replaced by the URL without session and tracking parameters",
@@ -123,6 +125,7 @@ _OVERRIDES: Final[dict[str, str]] = {
     Skip.VIEW: "`--disable-guard traps`",
     Skip.LOGIN: "`--disable-guard traps`",
     Skip.ACTION: "`--disable-guard actions`",
+    Skip.SCRIPTED: "`--disable-guard actions`",
     Skip.LOGOUT: "`--disable-guard logout --disable-guard actions`",
     Skip.REWRITTEN: "`--disable-guard parameters`",
     Skip.ROUTE: "`--render auto`",

@@ -38,6 +38,7 @@ class Trail(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_nofollow: bool = False
     is_action: bool = False
     is_translation: bool = False
+    is_scripted: bool = False
     #: The URL is the linking page's URL with additional query parameters.
     is_view: bool = False
     #: The last page with rows on the way here had no new one.

@@ -200,6 +200,8 @@ class Frontier:
                 return Skip.LOGOUT
             if self.is_enabled("actions") and (link.trail.is_action or is_action_url(link.url)):
                 return Skip.ACTION
+            if self.is_enabled("actions") and link.trail.is_scripted:
+                return Skip.SCRIPTED
         if link.trail.is_nofollow and not self.crawl.rules.follow_nofollow:
             return Skip.NOFOLLOW
         if "?" in link.url and self.is_enabled("traps") and self._repeats_login_page(link):

@@ -23,7 +23,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.model import TERMINAL, TaskId
 
 #: These skips depend on the linking page, so a link from another page may still be followed.
-_RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP, Skip.VIEW})
+_RECONSIDERED: Final = frozenset({Skip.NOFOLLOW, Skip.DEPTH, Skip.TRAP, Skip.VIEW, Skip.SCRIPTED})
 
 
 class Visit:
@@ -39,6 +39,7 @@ class Visit:
         self._has_fields = bool(frontier.spec.get("extract"))
         self._nofollow, self._actions = set(report.nofollow), set(report.actions)
         self._translations = set(report.translations)
+        self._scripted = set(report.scripted)
         self._repeats_rows = frontier.trail.repeats_rows
         self._modified = dict(zip(report.links, report.modified, strict=False))
 
@@ -197,6 +198,8 @@ class Visit:
 
     def _should_reconsider(self, digest: str, reason: str) -> bool:
         """Check whether a link was skipped for a reason that may not apply to this page."""
+        if reason == Skip.SCRIPTED and self._page.links[digest].stripped in self._scripted:
+            return False
         rules = self._frontier.crawl.rules
         is_nofollow = self._page.links[digest].url in self._nofollow and not rules.follow_nofollow
         return reason in _RECONSIDERED and not is_nofollow and (rules.depth is None or self._depth < rules.depth)
@@ -209,7 +212,8 @@ class Visit:
             trail=Trail(
                 depth=self._depth + 1,
                 is_nofollow=stripped in self._nofollow,
-                is_action=stripped in self._actions,
+                is_action=stripped in self._actions and stripped not in self._scripted,
+                is_scripted=stripped in self._scripted,
                 is_translation=stripped in self._translations,
                 repeats_rows=self._repeats_rows,
             ),

@@ -83,3 +83,22 @@ async def test_sitemap_lines_beyond_the_size_limit_of_robots_txt_are_read() -> N
             found = await add_sitemaps(Outlinks(), f"{site.url}/", tools, parser)
 
     assert found.sitemaps == (f"{site.url}/first.xml", f"{site.url}/last.xml")
+
+
+@pytest.mark.parametrize("spec", [{"is_sitemap": True}, {"sitemaps": True, "depth": 0}])
+async def test_a_request_for_a_sitemap_does_not_ask_for_html(spec: dict[str, Any]) -> None:
+    accepted = []
+
+    def respond(request: Any) -> bytes:
+        accepted.append(request.headers["accept"])
+        return reply(b"<?xml version='1.0'?><urlset/>", headers={"Content-Type": "application/xml"})
+
+    with open_site({"/": reply(b"<h1>Tea</h1>"), "/sitemap.xml": respond}) as site:
+        url = f"{site.url}/sitemap.xml" if "is_sitemap" in spec else f"{site.url}/"
+        async with open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher:
+            tools = Tools(fetch=fetcher.get, download=fetcher.get, store=store, worker="alice")
+            await Crawl().run(
+                TaskBody(id="task", job="job", kind="crawl-page", urls=(url,), spec=SELECTORS | spec), tools
+            )
+
+    assert accepted == ["*/*"]
