@@ -31,7 +31,7 @@ _LOCAL_NOTICE: Final = (
     "Reusing local results. Files that only C libraries or other programs use are "
     "not checked, apart from inputs in --read and outputs in --files."
 )
-_OTHER_OUTPUTS_NOTICE: Final = "Reused calls may have written files elsewhere; add --files DIR to check those."
+_OTHER_OUTPUTS_NOTICE: Final = "Reused calls may have written files that were not checked; add --files DIR."
 _OLDER_NOTICE: Final = (
     "Reusing local results of an older version of task-swarm, which did not record all output. "
     "If some is missing, run the program without --resume."
@@ -229,7 +229,7 @@ class Replay:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
             NOTICES.add(_LOCAL_NOTICE)
-            if local_tasks.may_have_other_outputs(attempt.task):
+            if local_tasks.is_opaque(attempt.task):
                 NOTICES.add(_OTHER_OUTPUTS_NOTICE)
             if attempt.run in self._recorder.runs.unchecked:
                 NOTICES.add(_OLDER_NOTICE)

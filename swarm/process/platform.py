@@ -477,13 +477,13 @@ def open_write_counter() -> Iterator[Callable[[], int | None]]:
         os.close(descriptor)
 
 
-def count_written_bytes(*, only_main_thread: bool = False) -> float:
-    """Count what this process and its finished children have written, or only its main thread.
+def count_written_bytes() -> float:
+    """Count what this process and its finished children have written.
 
     If the system does not tell, the result is NaN, which equals no other count.
     """
     try:
-        data = os.pread(_open_counters(os.getpid(), only_main_thread), 64, 0)
+        data = os.pread(_open_counters(os.getpid()), 64, 0)
     except (FileNotFoundError, PermissionError):
         return math.nan
     except OSError:
@@ -495,9 +495,9 @@ def count_written_bytes(*, only_main_thread: bool = False) -> float:
 
 
 @functools.cache
-def _open_counters(pid: int, only_main_thread: bool) -> int:
+def _open_counters(_pid: int) -> int:
     """Return a descriptor that stays open, because opening it takes much longer than reading it."""
-    return _open_for_reading(f"/proc/self/task/{pid}/io" if only_main_thread else "/proc/self/io")
+    return _open_for_reading("/proc/self/io")
 
 
 def is_forked() -> bool:

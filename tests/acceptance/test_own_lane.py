@@ -340,7 +340,7 @@ with multiprocessing.Pool(2) as pool:
     time.sleep(0.05)
     pathlib.Path("after").write_text(os.urandom(8).hex())
 """
-OTHER_OUTPUTS = "Reused calls may have written files elsewhere"
+OTHER_OUTPUTS = "Reused calls may have written files that were not checked"
 
 
 @pytest.mark.parametrize(
@@ -369,6 +369,52 @@ def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(cal
     assert len({first.stdout, third.stdout, fourth.stdout}) == 3
     assert output.exists()
     assert "result was missing" in " ".join(fourth.stderr.split())
+
+
+def test_a_call_runs_again_if_its_command_wrote_to_a_file_that_the_program_opened(caller):
+    source = """
+        import multiprocessing, os, subprocess
+        FILE = os.open("results", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
+        def save(word):
+            subprocess.run(["echo", word], stdout=FILE)
+        with multiprocessing.get_context("fork").Pool(2) as pool:
+            pool.apply(save, ["result"])
+        """
+    for _ in range(2):
+        done = caller.run_source(source, "--resume")
+        assert (caller.directory / "results").read_text() == "result\n", done.stderr
+
+
+def test_a_call_runs_again_if_the_program_deleted_its_output_while_another_call_was_running(caller):
+    source = """
+        import multiprocessing, os, pathlib, subprocess, time
+        def make(seconds):
+            time.sleep(seconds)
+            subprocess.run("sh", input=b"echo result > part", stdout=subprocess.DEVNULL)
+        with multiprocessing.Pool(2) as pool:
+            pool.apply_async(make, [600])
+            pool.apply(make, [0])
+            print(pathlib.Path("part").read_text(), end="")
+            os.remove("part")
+        """
+    for _ in range(2):
+        done = caller.run_source(source, "--resume")
+        assert done.stdout == "result\n", done.stderr
+
+
+def test_a_deleted_output_is_noticed_although_the_listings_have_used_up_their_time(caller):
+    source = """
+        import multiprocessing, subprocess, sys
+        def make():
+            subprocess.run("sh", input=b"echo result > part", stdout=subprocess.DEVNULL)
+        with multiprocessing.Pool(2) as pool:
+            sys.modules["swarm.dropin.resuming.survey"]._FREE_FOR_OUTPUTS_S = -60  # as in a large directory
+            pool.apply(make)
+        """
+    for _ in range(2):
+        done = caller.run_source(source, "--resume")
+        assert (done.returncode, (caller.directory / "part").exists()) == (0, True), done.stderr
+        (caller.directory / "part").unlink()
 
 
 def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_meanwhile(caller):

@@ -107,7 +107,7 @@ def test_only_an_edit_that_calls_can_see_repeats_them(caller):
         results, marks = zip(*json.loads(done.stdout), strict=True)
         assert results == ([values[name] for name in EDITS],) * 2, (edit, done.stderr)
         assert (marks == earlier) == (edit in IDLE_EDITS), (edit, done.stderr)
-        assert "may" not in done.stderr.replace("may have written files elsewhere", "")  # compute() runs a command
+        assert "may" not in done.stderr.replace("may have written files", "")  # compute() runs a command
         earlier = marks
 
 
@@ -221,6 +221,27 @@ def test_new_calls_are_warned_of_a_global_that_reused_calls_have_not_set(caller)
     messages = caller.run_source(SET_UP.format(2), "--resume").stderr
     assert "they set FACTOR for later calls" in messages
     assert "may" not in messages
+
+
+OPTIONS = """
+import multiprocessing
+OPTIONS = dict(factor=1)
+def set_up(value):
+    OPTIONS["factor"] = value
+def scale(number):
+    return OPTIONS["factor"] * number
+with multiprocessing.get_context("fork").Pool() as pool:
+    pool.apply(set_up, [10])
+    print(pool.map(scale, range({}), 1))
+"""
+
+
+def test_calls_that_change_a_global_in_place_for_later_calls_run_again(caller):
+    caller.variables["SWARM_PROCESSES"] = "1"  # so that every call sees the change
+    assert caller.run_source(OPTIONS.format(2), "--resume").stdout == "[0, 10]\n"
+    done = caller.run_source(OPTIONS.format(4), "--resume")
+    assert done.stdout == "[0, 10, 20, 30]\n"
+    assert "Reused the results of 2 of 5 calls" in done.stderr
 
 
 LARGE = """

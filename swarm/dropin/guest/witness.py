@@ -34,7 +34,7 @@ from swarm.functions.file_events import READING, Operation
 from swarm.functions.wrappers import watch_method
 from swarm.process.descendants import Descendants
 from swarm.process.open_files import has_unnamed_shared_memory
-from swarm.process.platform import count_written_bytes, read_fields
+from swarm.process.platform import read_fields
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
 __all__: list[str] = []
@@ -84,7 +84,6 @@ class Witness:
         self._descendants: Final = None if is_supervised else Descendants(is_ignored=_writes_no_files)
         #: The kernel's counts before the task.
         self._written_bytes = 0.0
-        self._own_bytes = 0.0
         self._usage = resource.getrusage(resource.RUSAGE_SELF)
         self._has_background_job = False
         self._module_count = 0
@@ -103,7 +102,6 @@ class Witness:
             self._printing.start_task()
             self._module_count = len(sys.modules)
             self._written_bytes = self._count_written()
-            self._own_bytes = self._count_own()
             self._usage = resource.getrusage(resource.RUSAGE_SELF)
             self.budget.spend(thread_time() - started_at)
 
@@ -184,8 +182,6 @@ class Witness:
     def _find_objection(self, written: dict[bytes, Identity], values: bytes) -> str | None:
         """Complete a task's outputs, and return the reason why it cannot be reused, if there is one."""
         has_surplus = not self.files.is_supervised and self._count_surplus(written) != 0
-        if has_surplus and self.files.has_commands:  # those get neither this process's files nor its C streams
-            has_surplus = self._count_own() - self._own_bytes != self._printing.written_bytes
         if objection := self._held.end_task(written, has_surplus=has_surplus):
             return objection
         if self._shares_memory:
@@ -203,12 +199,11 @@ class Witness:
         # Mapping a new file needs no write, but causes a major fault.
         has_mapped = usage.ru_majflt > self._usage.ru_majflt and usage.ru_oublock > self._usage.ru_oublock
         # The program lists neither what a command has printed, nor the outputs of another machine.
-        is_unlisted = (self.files.shares_stdout or self._is_remote) and not surplus_bytes <= 0
+        is_unlisted = (self.files.shares_stdout or self._is_remote) and surplus_bytes != 0
         return replace(
             record,
             surplus_bytes=math.nan if is_unlisted or record.has_background_job else 0,
             is_opaque=self.files.has_commands or surplus_bytes != 0 or has_mapped,
-            may_have_other_outputs=self.files.has_commands or surplus_bytes > 0,
         )
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:
@@ -222,10 +217,6 @@ class Witness:
 
     def _count_written(self) -> float:
         return count_without_keepers() - self._journal.written_bytes
-
-    def _count_own(self) -> float:
-        """Count what the calls' thread has written, which excludes their commands."""
-        return count_written_bytes(only_main_thread=True) - self._journal.written_bytes
 
     def _note_shared_memory(self, *_args: object, **_options: object) -> None:
         self._shares_memory = True

@@ -20,6 +20,7 @@ from swarm.dropin.imitation.settings import DIGEST_BYTES, find_difference, recor
 from swarm.dropin.names import unwrap_partial
 from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.globals import Globals
+from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import State
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.recorder import digest_value, note_generator
@@ -49,6 +50,10 @@ class _Function:
     def effects(self) -> Effects:
         """Reading the source takes time, so only a pool with several functions, or a resumed one, asks for these."""
         return _find_effects(self.callee)
+
+    @property
+    def written(self) -> set[Global]:
+        return self.effects.assigned | self.effects.changed
 
 
 class Inheritance:
@@ -105,16 +110,16 @@ class Inheritance:
             self._differences.clear()
 
     def _digest_setters(self, function: _Function) -> bytes:
-        """Return the digest of the earlier calls of other functions that assign globals. Later runs repeat those."""
+        """Return the digest of the earlier calls of other functions that change globals. Later runs repeat those."""
         if self._is_loky or self._is_serial:
             return b""
         histories = []
         for setter in self._functions.values():
-            if setter is function or not setter.effects.assigned:
+            if setter is function or not setter.written:
                 continue
             if not setter.is_followed:
                 setter.is_followed = True
-                self._runs.journal.add(Prepares(setter.name, str(min(setter.effects.assigned))))
+                self._runs.journal.add(Prepares(setter.name, str(min(setter.written))))
             histories.append(setter.history)
             if setter.is_reused and _warn_of_unset_globals(setter, function):
                 histories.append(os.urandom(DIGEST_BYTES))  # such a result must not pass for one that had them
@@ -145,7 +150,7 @@ def _find_effects(function: object) -> Effects:
 
 def _warn_of_unset_globals(setter: _Function, reader: _Function) -> bool:
     """Warn if a function reads a global that reused calls would have set, and return whether it does."""
-    names = setter.effects.assigned & (reader.effects.read - reader.effects.assigned)
+    names = setter.written & (reader.effects.read - reader.written)
     if names:
         NOTICES.add(
             f"Results may differ: {reader.name}() reads {min(names)}, but the reused calls of {setter.name}() have "

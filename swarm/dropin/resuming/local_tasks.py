@@ -159,8 +159,8 @@ class LocalTasks:
     def has_databases(self, task: TaskKey) -> bool:
         return task in self._tasks and bool(self._tasks[task][0].databases)
 
-    def may_have_other_outputs(self, task: TaskKey) -> bool:
-        return self._tasks[task][0].may_have_other_outputs
+    def is_opaque(self, task: TaskKey) -> bool:
+        return self._tasks[task][0].is_opaque
 
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks

@@ -230,8 +230,6 @@ class Witnessed(_Record, frozen=True):
     has_background_job: bool = False
     #: Its known outputs do not explain its writes, so any file that ``survey`` has found may be its output.
     is_opaque: bool = False
-    #: It has run a command, or written more than those outputs hold, so it may also have outputs elsewhere.
-    may_have_other_outputs: bool = False
 
 
 class Returned(_Record, frozen=True):

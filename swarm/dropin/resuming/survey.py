@@ -79,7 +79,7 @@ class Survey:
         #: The period in which calls have run, and that no complete listing has covered.
         self._since_ns = sys.maxsize
         self._until_ns = 0
-        #: The start of the oldest task that is still running. A file that has changed since may be temporary.
+        #: The start of the oldest task that is still running. A file that has changed since may be incomplete.
         self._running_since_ns = sys.maxsize
         #: What the journal has from this run.
         self._appeared: Final[set[bytes]] = set()
@@ -110,18 +110,21 @@ class Survey:
                 self._record()
 
     def finish(self) -> None:
+        """List what is left. If calls may have unnamed outputs, this takes as long as it needs."""
         if self._until_ns:
             with self._lock:
-                self._record()
+                self._record(is_limited=not self._expects_outputs)
 
     def list_lost(self, runs: Iterable[int]) -> set[bytes]:
         """Return the files that appeared in some earlier runs, and that this one has not created again."""
         return {path for run in runs for path in self.missing[run] if _is_missing(path)}
 
-    def _record(self) -> None:
+    def _record(self, *, is_limited: bool = True) -> None:
         started_at = time.monotonic()
-        free_s = _FREE_FOR_OUTPUTS_S if self._expects_outputs else _FREE_S
-        left_s = free_s + (started_at - self._created_at) * MAX_TIME_SHARE - self._spent_s
+        left_s = math.inf
+        if is_limited:
+            free_s = _FREE_FOR_OUTPUTS_S if self._expects_outputs else _FREE_S
+            left_s = free_s + (started_at - self._created_at) * MAX_TIME_SHARE - self._spent_s
         if left_s < 2 * self._took_s or not self._journal.is_recording:
             return
         with contextlib.suppress(OSError):  # the program has no free descriptor, so the next listing must cover this
@@ -141,7 +144,7 @@ class Survey:
             changed = self._identify(iter_changed([self._directory], periods_ns, deadline, inodes=inodes))
             changed |= self._identify(iter_changed(_list_named_directories(self._directory), periods_ns, deadline))
             shared = self._list_shared()
-        versions = self._select_final(changed)
+        versions = self._relax_unfinished(changed)
         # The clock for files is too coarse to show whether the program has written these just before its calls.
         versions |= {path: ANY_FILE for path, one in versions.items() if 0 < one.changed_ns <= self._since_ns}
         if self._since_ns != sys.maxsize and time.monotonic() < deadline:
@@ -151,7 +154,7 @@ class Survey:
         inodes = dict(inodes.items() - self._inodes.items())
         self._appeared.symmetric_difference_update([*appeared, *gone])
         self._inodes.update(inodes)
-        return Surveyed(appeared, gone, inodes, versions, self._select_final(shared))
+        return Surveyed(appeared, gone, inodes, versions, self._relax_unfinished(shared))
 
     def _list_shared(self) -> dict[bytes, Identity]:
         """Return the paths in ``--files`` that differ from those at the last submission, including deleted ones."""
@@ -175,12 +178,16 @@ class Survey:
         held = {os.fsencode(file.path) for file in list_writable_files()}
         return {path: identify(path, math.inf) for path in paths if not (path in held or self._has_author(path))}
 
-    def _select_final(self, versions: dict[bytes, Identity]) -> dict[bytes, Identity]:
-        """Return the versions that no running call can have written. The next listing covers the others."""
+    def _relax_unfinished(self, versions: dict[bytes, Identity]) -> dict[bytes, Identity]:
+        """Require only the existence of the files that a running call may be writing, until the next listing.
+
+        Such a file may also be a finished call's output, which the program deletes as soon as it has the result.
+        """
         if self._running_since_ns == sys.maxsize:
             return versions
         limit_ns = self._running_since_ns - FILE_CLOCK_NS
-        return {path: version for path, version in versions.items() if 0 < version.changed_ns <= limit_ns}
+        files = {path: version for path, version in versions.items() if version.changed_ns > 0}
+        return files | {path: ANY_FILE for path, version in files.items() if version.changed_ns > limit_ns}
 
 
 def _list_named_directories(start: str) -> set[str]:

@@ -164,11 +164,11 @@ KNOWN_WRITES = [
 
 @pytest.mark.slow
 def test_only_a_call_with_a_command_or_an_unknown_write_may_have_other_outputs(record):
-    unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
+    unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')", "open('sparse', 'w').truncate(9)"]
     calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
     tasks = load([Started(0, {}), *record(*calls, before=WRITERS)])
     assert all(tasks.is_complete(("job", number)) for number in range(len(calls)))
-    found = [call for number, call in enumerate(calls) if not tasks.may_have_other_outputs(("job", number))]
+    found = [call for number, call in enumerate(calls) if not tasks.is_opaque(("job", number))]
     assert found == KNOWN_WRITES
 
 
@@ -178,7 +178,13 @@ def test_a_command_that_may_have_printed_runs_again(record, monkeypatch):
         "subprocess.check_output('cat main.py | wc', shell=True)",
         "os.popen('echo 1').read()",
     ]
-    calls = [*silent, "os.system('echo 1 > redirected; echo 1')", "subprocess.run(['echo'], stdout=sys.stdout)"]
+    printing = [
+        "os.system('echo 1 > redirected; echo 1')",
+        "os.system('ln -v main.py link.txt')",
+        "os.system('truncate -s 1000 sparse.bin; echo 1')",
+        "subprocess.run(['echo'], stdout=sys.stdout)",
+    ]
+    calls = [*silent, *printing]
     records = [Started(0, {}), *record(*calls)]
     tasks = load(records)
     assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == silent
