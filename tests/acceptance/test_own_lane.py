@@ -509,12 +509,13 @@ def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(caller):
             os.write(CREATED[1], b".")
             signal.pause()
         def wait():  # looking for the file would make it an input
-            os.write(STARTED[1], b".")
             os.read(CREATED[0], 1)
         os.makedirs("out", exist_ok=True)
         pool = multiprocessing.Pool(2)
         pool.apply_async(work)
-        pool.apply(wait)
+        result = pool.apply_async(wait)
+        os.write(STARTED[1], b".")
+        result.get()
         os.killpg(0, 9) if os.path.exists("out/part") else pool.terminate()
         """
     assert caller.run_source(source, "--files", "out", "--resume").returncode == -signal.SIGKILL

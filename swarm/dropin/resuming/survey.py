@@ -144,7 +144,10 @@ class Survey:
             changed = self._identify(iter_changed([self._directory], periods_ns, deadline, inodes=inodes))
             changed |= self._identify(iter_changed(_list_named_directories(self._directory), periods_ns, deadline))
             shared = self._list_shared()
-        versions = self._relax_unfinished(changed)
+        # What a running call may be writing must at least exist. It could also be a finished call's output, which the
+        # program deletes as soon as it has the result.
+        versions = {path: ANY_FILE for path, one in (changed | shared).items() if one.changed_ns > 0}
+        versions |= self._select_final(changed)
         # The clock for files is too coarse to show whether the program has written these just before its calls.
         versions |= {path: ANY_FILE for path, one in versions.items() if 0 < one.changed_ns <= self._since_ns}
         if self._since_ns != sys.maxsize and time.monotonic() < deadline:
@@ -154,7 +157,7 @@ class Survey:
         inodes = dict(inodes.items() - self._inodes.items())
         self._appeared.symmetric_difference_update([*appeared, *gone])
         self._inodes.update(inodes)
-        return Surveyed(appeared, gone, inodes, versions, self._relax_unfinished(shared))
+        return Surveyed(appeared, gone, inodes, versions, self._select_final(shared))
 
     def _list_shared(self) -> dict[bytes, Identity]:
         """Return the paths in ``--files`` that differ from those at the last submission, including deleted ones."""
@@ -178,16 +181,12 @@ class Survey:
         held = {os.fsencode(file.path) for file in list_writable_files()}
         return {path: identify(path, math.inf) for path in paths if not (path in held or self._has_author(path))}
 
-    def _relax_unfinished(self, versions: dict[bytes, Identity]) -> dict[bytes, Identity]:
-        """Require only the existence of the files that a running call may be writing, until the next listing.
-
-        Such a file may also be a finished call's output, which the program deletes as soon as it has the result.
-        """
+    def _select_final(self, versions: dict[bytes, Identity]) -> dict[bytes, Identity]:
+        """Return the versions that no running call can have written. The next listing covers the others."""
         if self._running_since_ns == sys.maxsize:
             return versions
         limit_ns = self._running_since_ns - FILE_CLOCK_NS
-        files = {path: version for path, version in versions.items() if version.changed_ns > 0}
-        return files | {path: ANY_FILE for path, version in files.items() if version.changed_ns > limit_ns}
+        return {path: version for path, version in versions.items() if 0 < version.changed_ns <= limit_ns}
 
 
 def _list_named_directories(start: str) -> set[str]:

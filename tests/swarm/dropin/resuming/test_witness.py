@@ -164,7 +164,8 @@ KNOWN_WRITES = [
 
 @pytest.mark.slow
 def test_only_a_call_with_a_command_or_an_unknown_write_may_have_other_outputs(record):
-    unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')", "open('sparse', 'w').truncate(9)"]
+    unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
+    unknown.append("save('hidden_by_size'); open('sparse', 'w').truncate(9)")
     calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
     tasks = load([Started(0, {}), *record(*calls, before=WRITERS)])
     assert all(tasks.is_complete(("job", number)) for number in range(len(calls)))
