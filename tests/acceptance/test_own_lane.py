@@ -417,6 +417,20 @@ def test_a_deleted_output_is_noticed_although_the_listings_have_used_up_their_ti
         (caller.directory / "part").unlink()
 
 
+def test_an_encoding_error_shows_only_the_values_of_a_chunk_that_shares_an_argument(caller):
+    source = """
+        import multiprocessing
+        class Unpicklable:
+            def __reduce__(self): raise TypeError
+            def __repr__(self): return "value"
+        def add(seen):
+            seen.append(1)
+            return Unpicklable()
+        multiprocessing.Pool(2).map(add, [[]] * 2, 2)
+        """
+    assert "Error sending result: '[value, value]'" in caller.run_source(source, "--resume").stderr
+
+
 def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_meanwhile(caller):
     source = """
         import multiprocessing, os, pathlib

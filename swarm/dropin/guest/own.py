@@ -471,7 +471,10 @@ def _pickle_values(values: object, *, setup: Setup) -> bytes:
     except Exception as exc:  # noqa: BLE001 -- it is raised below
         error = exc
         if setup.is_pool:  # its message shows the values, which the next attempt could change
-            error = multiprocessing.pool.MaybeEncodingError(exc, values)  # type: ignore[attr-defined]
+            shown = values
+            if type(values) is list:
+                shown = [value for value in values if value is not CHANGED and value is not UNCHANGED]
+            error = multiprocessing.pool.MaybeEncodingError(exc, shown)  # type: ignore[attr-defined]
             vars(error)[FROM_VALUES] = type(values) is list
     with contextlib.suppress(Exception):
         return dumps(values)
