@@ -112,6 +112,7 @@ def _number_in_runs(runs: Sequence[Run], decimal_mark: str, context: NumberConte
     """Return the number in formatted text. A struck-out number counts only if none replaces it."""
     if _POWER.match("".join("^" * (run.is_superscript and not run.is_cents) + run.text for run in runs)):
         return None
+    runs = _strike_former_price(runs)
     if struck := "".join(run.text for run in runs if run.is_struck):
         current = _join_runs([LINE_BREAK if run.is_struck else run for run in runs])
         if "%" not in struck:
@@ -122,6 +123,15 @@ def _number_in_runs(runs: Sequence[Run], decimal_mark: str, context: NumberConte
         if number is not None or re.search(r"\d", current):
             return number
     return number_in(_join_runs(runs), decimal_mark, context=context)
+
+
+def _strike_former_price(runs: Sequence[Run]) -> Sequence[Run]:
+    """Strike out what a class names a former price, but only among prices: other numbers can be "old" too."""
+    former = "".join(run.text for run in runs if run.is_former)
+    current = "".join(run.text for run in runs if not run.is_former)
+    if not all(_HAS_CURRENCY.search(text) and re.search(r"\d", text) for text in (former, current)):
+        return runs
+    return [run._replace(is_struck=True) if run.is_former else run for run in runs]
 
 
 def number_in_data(value: str, decimal_mark: str = "", *, context: NumberContext | None = None) -> int | float | None:

@@ -88,6 +88,13 @@ _PLAIN_NUMBER: Final = re.compile(r"[-+]?[\d.,]+")
 _OPENS_FORMULA: Final = re.compile(r"\D*\\[(\[]")
 _HIDING_STYLE: Final = re.compile(r"(?<![\w-])(?:display\s*:\s*none|visibility\s*:\s*hidden)", re.IGNORECASE)
 _CENTS_CLASS: Final = re.compile(r"(?:(?<![a-zA-Z])c|C)ents?(?![a-z])|(?i:decimal|fraction)")
+#: Classes that describe a state or a post's topics, not the element: "has-sidebar", "tag-social", "md:hidden".
+MODIFIER_CLASS: Final = re.compile(r"(?<![a-z])(?:has|with|without|no|tag)[-_]\S+|(?<!\S)(?:category-|[^\s:]*:)\S*")
+#: Matches an element's tag and its names, in lower case.
+FORMER_PRICE_NAME: Final = re.compile(
+    r"(?<![a-z])(?:old|was(?!h))|strike|through|crossed|compare.?(?:at|price)|price.{0,3}compare|before|previous"
+    r"|original|list.?price|rrp|msrp|uvp|barr|^(?:del|s) "
+)
 #: Other elements pass on their parent's formatting.
 _STYLED_TAGS: Final = frozenset({"del", "s", "strike", "sub", "sup", "svg"})
 _STYLE_ATTRIBUTES: Final = frozenset({"class", "style", "role", "aria-hidden"})
@@ -117,6 +124,8 @@ class Run(NamedTuple):
     is_subscript: bool = False
     #: The text is TeX.
     is_formula: bool = False
+    #: A class names it a former price.
+    is_former: bool = False
 
 
 #: The edge of a block element. Compare by identity.
@@ -345,4 +354,10 @@ def _inherit(style: Run, element: LexborNode, tag: str, attributes: Mapping[str,
         is_for_screen_readers=style.is_for_screen_readers or is_for_screen_readers(attributes),
         is_drawn=style.is_drawn or tag == "svg",
         is_subscript=tag == "sub",
+        is_former=style.is_former or _names_former_price(tag, attributes.get("class") or ""),
     )
+
+
+@lru_cache(maxsize=4096)
+def _names_former_price(tag: str, classes: str) -> bool:
+    return FORMER_PRICE_NAME.search(f"{tag} {MODIFIER_CLASS.sub('', classes)}".lower()) is not None

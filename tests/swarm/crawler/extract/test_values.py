@@ -153,6 +153,12 @@ def read(page: str, field: str) -> object:
         ("<del>$20</del> <ins>$15</ins>", 15),
         ("<s>$20</s> -25% <b>$15</b>", 15),
         ("<del>$20</del>", 20),
+        ("<span class=old-price>$7.87</span> On sale: <span class=price>$6.30</span>", 6.3),
+        ("<span class=originalPrice><i>$</i>20</span> Save $5 <b>$15</b>", 15),
+        ("<span class=old-price>$20</span> 3 reviews", 20),
+        ("<span class=compare-at><del>$20</del> $15</span>", 15),
+        ("<span class='bold has-old-price before:block'>$20</span> $5 a month", 20),
+        ("<span class=old>7</span> of 12", 7),
         ("1<span>&nbsp;</span>299 €", 1299),
         ("<i>1</i><i>2</i><i>3</i>", 123),
         ("<i>-</i><i>$</i>5", -5),
@@ -179,6 +185,7 @@ def test_digits_of_neighbouring_elements_do_not_run_together(markup: str, number
     ("page", "field", "value"),
     [
         ("<del>$20</del> <ins>$15</ins>", "del number:", 20),
+        ("<p><b class=old-price>$20</b> $15</p>", ".old-price number:", 20),
         (
             '<script type=application/ld+json>{"@type":"Offer","price":"12.500"}</script>',
             "jsonld:Offer[0].price number:",

@@ -12,7 +12,13 @@ import attrs
 from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.formulas import map_tex
-from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden_markup, separate_superscripts
+from swarm.crawler.extract.visible_text import (
+    BLOCKS,
+    MODIFIER_CLASS,
+    SUPERSCRIPT,
+    is_hidden_markup,
+    separate_superscripts,
+)
 
 HEADINGS: Final = frozenset({"h1", "h2", "h3", "h4", "h5", "h6"})
 TITLE_NAMES: Final = frozenset({"title", "headline", "heading", "name"})
@@ -31,8 +37,6 @@ _USEFUL_IF_EMPTY: Final = frozenset({"a", "img", "time", "td", "th"})
 _HIDING_ATTRIBUTES: Final = frozenset({"hidden", "style", "role"})
 _MENU_TAGS: Final = frozenset({"nav", "dialog", "header", "footer", "select"})
 _MENU_ROLES: Final = frozenset({"navigation", "banner", "contentinfo", "dialog", "menu", "menubar"})
-#: Classes that describe a state or a post's topics, not the element: "has-sidebar", "tag-social", "md:hidden".
-_MODIFIER: Final = re.compile(r"(?<![a-z])(?:has|with|without|no|tag)[-_]\S+|(?<!\S)(?:category-|[^\s:]*:)\S*")
 _WORD: Final = re.compile(r"[A-Z]?[a-z]+|[A-Z]+")
 _FIRST_CLASS: Final = re.compile(r"[^\s\d]\S*")
 _DIGITS: Final = re.compile(r"\d+")
@@ -273,4 +277,4 @@ def _read_markup(tag: str, classes: str) -> tuple[str, bool, bool]:
 
 @lru_cache(maxsize=4096)
 def _has_name(classes: str, words: frozenset[str]) -> bool:
-    return not words.isdisjoint(map(str.lower, _WORD.findall(_MODIFIER.sub("", classes))))
+    return not words.isdisjoint(map(str.lower, _WORD.findall(MODIFIER_CLASS.sub("", classes))))

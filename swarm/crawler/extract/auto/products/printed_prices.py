@@ -15,6 +15,7 @@ from swarm.crawler.extract.auto.products.layout import MAX_LABEL_CHARS, Text, de
 from swarm.crawler.extract.numbers.amounts import expand_multipliers
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.values import number_in_html
+from swarm.crawler.extract.visible_text import FORMER_PRICE_NAME
 
 #: The evidence that an amount is the product's price. A "name" is a class or an ID.
 WEIGHTS: Final = {
@@ -52,10 +53,6 @@ _NOT_AN_AMOUNT: Final = re.compile(r"%|[^\W\d]{2}")
 _LEAD_IN: Final = re.compile(r"^.*[^\d\s.,']")
 _PRICE_NAME: Final = re.compile(r"pri[cjsxz]|prei[sc]|pre[cz]|[cz]ena|fiyat|prc")
 _CURRENT_NAME: Final = re.compile(r"sale|special|current|final|actual|offer|promo|(?<![a-z])(?:now|new|our|main)|^ins ")
-_FORMER_NAME: Final = re.compile(
-    r"(?<![a-z])(?:old|was(?!h))|strike|through|crossed|compare.?(?:at|price)|price.{0,3}compare|before|previous"
-    r"|original|list.?price|rrp|msrp|uvp|barr|^(?:del|s) "
-)
 _LINE_THROUGH: Final = re.compile(r"^(?:del|s|strike) |line-through")
 _OTHER_NAME: Final = re.compile(
     r"ship|deliver|sav(?:e|ing)|instal|month|financ|credit|coupon|warrant|total|conv|price-tax"
@@ -177,7 +174,7 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers
         "distance": (abs(text.position) // 4).bit_length(),
     }
     sign = (money[1] or money[2]) if money else ""
-    is_struck = any(map(_FORMER_NAME.search, names[: depth + 2]))
+    is_struck = any(map(FORMER_PRICE_NAME.search, names[: depth + 2]))
     return Price(amount, sign, text.position, ancestors[depth:], is_struck, signals, original)
 
 
