@@ -221,7 +221,7 @@ class LocalClient(Client):
             self._is_owner.pop(job, None)
 
     def pause_others(self) -> None:
-        """Pause all unfinished jobs, because the workers of a shared swarm run any job. Call this before they join."""
+        """Pause all unfinished jobs, because a permanent swarm's workers run any job. Call this before they join."""
         for job in self.jobs():
             if not (job.done or job.is_paused):
                 self.pause_job(job.id)

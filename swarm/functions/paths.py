@@ -1,4 +1,4 @@
-"""The rule for path arguments on a shared swarm.
+"""The rule for path arguments on a permanent swarm.
 
 A function that was written for uploaded files reads any path that it gets. A path may therefore name something on the
 worker's disk only if the caller could read that anyway, because it runs as the worker's user. It proves this by signing

@@ -71,7 +71,7 @@ class Notices:
         self.suggested_paths: Final[dict[str, set[Kind]]] = collections.defaultdict(set)
         #: Whether all hosts fetch files. Naming any path ends that, so advice must cover the others too.
         self.is_fetching = False
-        #: The record for each set of hosts. A standing swarm has None, because its workers may be others in each run.
+        #: The record for each set of hosts. A permanent swarm has None, because its workers may be others in each run.
         self.audiences: Final[dict[object, Disclosures | None]] = {}
         self._messages: Final[set[str]] = set()
         self._packages: Final[set[str]] = set()

@@ -77,7 +77,7 @@ class SentRoute(Route):
 
 
 class Router:
-    """The chooser of each function's route on a shared swarm. Only the pool's sending thread prepares calls.
+    """The chooser of each function's route on a permanent swarm. Only the pool's sending thread prepares calls.
 
     Args:
         included: The data files and directories that are sent with the code.

@@ -16,7 +16,7 @@ T = TypeVar("T")
 #: A wait of 0 seconds means that the thread must not block, so one whose deadline has passed gets this.
 _SHORTEST_WAIT_S: Final = 1e-6
 
-#: For this long, a method waits for its first response from a shared swarm, so that it raises an error itself.
+#: For this long, a method waits for its first response from a permanent swarm, so that it raises an error itself.
 FIRST_RESPONSE_S: Final = 2.0
 _deadline: Final[ContextVar[float | None]] = ContextVar("deadline", default=None)
 

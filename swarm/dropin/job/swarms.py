@@ -85,7 +85,7 @@ class UnsuitableWorkers(ConfigurationError):
 
 
 class OtherMachines(SharedSwarm):
-    """The workers of a shared swarm. A pool's count of processes describes one machine.
+    """The workers of a permanent swarm. A pool's count of processes describes one machine.
 
     Attributes:
         is_fork: The processes already have the program's globals, and have run its initializer.
@@ -299,7 +299,7 @@ class OtherMachines(SharedSwarm):
         return support
 
     def note_demand(self, tasks: int) -> None:
-        """Report the number of tasks that workers could be running. A standing swarm has no use for it."""
+        """Report the number of tasks that workers could be running. A permanent swarm has no use for it."""
 
     def recount(self, run: Run) -> None:
         labels = (*self.job_options.labels, *self._labels)
