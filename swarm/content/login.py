@@ -36,7 +36,9 @@ _LOG_IN: Final = (
     r"(?:(?:log|sign)[ _-]?[io]n|anmeld(?:en|ung)|connexion|se[ -]connecter|iniciar[ -]sesi[oó]n|accedi|entrar|inloggen"
     r"|logowanie|вход|войти|ログイン|登录|로그인)"
 )
-_LOGIN_URL: Final = compile_lazily(rf"[/=:](?:wp-|user)?{_LOG_IN}(?:\.\w+)?/?(?:$|[?&;])", re.IGNORECASE)
+_LOGIN_URL: Final = compile_lazily(
+    rf"[/=:](?:(?:wp-|user)?{_LOG_IN}|authenticate)(?:\.\w+)?/?(?:$|[?&;])", re.IGNORECASE
+)
 #: Matches "Please sign in" and "Log in | Shop", but not "How to log in" or "Login problems".
 _LOGIN_HEADING: Final = compile_lazily(
     rf"(?:^|[^\w\s] )(?:\w+ )?(?:{_LOG_IN}|session expired)(?:$| ?[^\w\s]| (?:to|required|again)\b)", re.IGNORECASE

@@ -34,6 +34,7 @@ def check(body: str, target: str = "", status: int = 302, *, path: str = "/order
         ("<div id=app></div>", "/users/sign_in"),
         ("", "/wp-login.php?redirect_to=x"),
         ("", "/index.php?title=Special:UserLogin&returnto=X"),
+        (f"<h2>Authentication</h2>{FORM}", "/authenticate?project_id=flat"),
         (f"<h1>Kirjaudu</h1>{FORM}", "/tili?next=%2Forders%2F3"),
         (f"<title>Log in | Shop</title><h1>Shop</h1>{FORM}", ""),
         (f"<h1>Please sign in</h1>{FORM}<form><input type=password><input type=password></form>", ""),
@@ -72,3 +73,5 @@ def test_a_password_field_does_not_make_a_login_page(body: str, target: str) -> 
 def test_a_login_page_can_be_requested_and_a_page_about_logins_can_move() -> None:
     check(f"<h1>Log in</h1>{FORM}", path="/login")
     check("<h1>login</h1>", "/docs/cli/login", 301)
+    check("<h1>authenticate</h1>", "/docs/cli/authenticate", 301)
+    check(f"<h1>Authentication</h1><p>Send a token.</p>{FORM}", "/docs/authentication")

@@ -31,10 +31,10 @@ async def read_page(page, check, login_url):
     return read_login_page([(tree, data)], check=check, login_url=login_url)
 
 
-async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None):
+async def log_in(pages, password=PASSWORD, *, check=None, tls=None, ca_file=None, path="/login"):
     """Return the outcome of a login, and the requests that had the password."""
     with open_site(pages, tls=tls) as site:
-        options = RequestOptions(login=Login(f"{site.url}/login", {"user": "ada", "pw": password}, check=check))
+        options = RequestOptions(login=Login(site.url + path, {"user": "ada", "pw": password}, check=check))
         settings, gate = FetchSettings(allow_private=True, site_ca_file=ca_file), CountingGate()
         try:
             session = await log_in_directly(
@@ -132,8 +132,8 @@ async def test_password_is_not_sent_from_https_to_http(tmp_path):
     assert sent == []
 
 
-def set_cookie(response):
-    return response.replace(b"\r\n", b"\r\nSet-Cookie: sid=1; Path=/\r\n", 1)
+def set_cookie(response, value="1"):
+    return response.replace(b"\r\n", f"\r\nSet-Cookie: sid={value}; Path=/\r\n".encode(), 1)
 
 
 @pytest.mark.parametrize(("refusal", "expected"), [(form(), "showed the form again"), (FAILURES["page"], UNVERIFIED)])
@@ -154,6 +154,23 @@ async def test_redirect_to_a_notice_does_not_outweigh_a_refusal():
     }
     outcome, _ = await log_in(pages, "guess")
     assert "showed the form again" in outcome
+
+
+@pytest.mark.parametrize(("password", "expected"), [(PASSWORD, VERIFIED), ("guess", "showed the form again")])
+async def test_page_that_redirects_guests_to_authenticate_is_closed(password, expected):
+    prompt = html(f"<h2>Authentication</h2><form method=post>{NAME}{SECRET}<button>submit</button></form>")
+    bills = html("<h1>Bills</h1><form action=/exit method=post><input type=submit value=Logout></form>")
+
+    def authenticate(request):
+        is_accepted = PASSWORD in request.body.decode()
+        return set_cookie(redirect("/prices"), "member") if is_accepted else set_cookie(prompt)
+
+    def show_bills(request):
+        return bills if "member" in request.headers.get("cookie", "") else redirect("/authenticate", 303)
+
+    outcome, sent = await log_in({"/authenticate": authenticate, "/prices": show_bills}, password, path="/authenticate")
+    assert outcome == expected or (expected != VERIFIED and expected in outcome)
+    assert sent == ["/authenticate"]
 
 
 DIALOG = f"<div class=modal><form method=post action=/login>{NAME}{SECRET}</form></div>"
