@@ -71,6 +71,8 @@ def run_crawl(definition: JobDefinition) -> int:
             return EXIT_FIELD_DROPPED
         if definition.options.reward_wei:
             print_cost(client, run.job)
+        if run.receipt is None and run.is_finished and client.job(run.job).counts.get("cancelled"):
+            click.echo("the resumed crawl has cancelled tasks; rerun this command to start a new crawl", err=True)
         return code
 
 

@@ -100,6 +100,19 @@ def test_command_keeps_a_job_whose_results_are_unreadable(swarm: Swarm, api: Fak
     assert len(api.jobs) == 1
 
 
+def test_resumed_crawl_that_was_cancelled_says_how_to_start_again(swarm: Swarm, api: FakeApi) -> None:
+    interrupt(swarm, api, "crawl")
+    (job,) = api.jobs
+    assert swarm("cancel", job).code == 0
+
+    result = run(swarm, "crawl")
+
+    assert result.code == 1
+    assert result.err.endswith("rerun this command to start a new crawl\n")
+    assert "resum" not in finish(swarm, api, "crawl")
+    assert len(api.jobs) == 2
+
+
 def open_crawl(client: Client, output: str):
     build = partial(build_submission, JobDefinition("crawl", ["http://site/1"], {}))
     return open_run(client, build, resume=ResumeFile.of(["key"], os.environ), target=read_target(output, None))
