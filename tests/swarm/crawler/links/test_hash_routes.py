@@ -101,7 +101,7 @@ def test_url_lists_keep_routes_or_report_them(tmp_path, capsys):
     (path := tmp_path / "urls.txt").write_text(f"{APP}#/a\n{APP}#/b\n{APP}#top\n")
     sources = [str(path), f"{APP}#/c"]
     with open_urls(sources, InputOptions(keep_routes=True)) as urls:
-        assert [url for url, _ in urls] == [f"{APP}#/a", f"{APP}#/b", APP, f"{APP}#/c"]
+        assert [url for url, _ in urls] == [f"{APP}#/a", f"{APP}#/b", f"{APP}#top", f"{APP}#/c"]
     assert not capsys.readouterr().err
     with open_urls(sources, InputOptions()) as urls:
         assert [url for url, _ in urls] == [APP]
