@@ -7,6 +7,7 @@ import contextlib
 import os
 import signal
 import socket
+import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +23,7 @@ from rendezvous.policy.programs import LocalProgram
 from rendezvous.robots import MAX_WAIT_S
 from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
+from rendezvous.store.private_blocks import TransientBlocks
 from rendezvous.wiring import OPERATOR
 from swarm.errors import SwarmError
 from swarm.model import JobId, TaskId
@@ -42,6 +44,7 @@ class ProgramServer:
         self._server: Final = server
         self._programs: Final = server.ledger.programs
         self._ready_file: Final = settings.ready_file
+        self._data: Final = settings.data
         self._starter: Program | None = None
         self._connections = 0
         self._listener: asyncio.Server | None = None
@@ -100,7 +103,18 @@ class ProgramServer:
         if not request.is_claim:
             return self._programs.is_running(request.job)
         self._server.waker.wake_all()
-        return member is not None and self._programs.claim(member, request.job)
+        if member is None or not self._programs.claim(member, request.job):
+            return False
+        if request.ends_with_program:
+            self._open_inputs(member, request.job)
+        return True
+
+    def _open_inputs(self, member: LocalProgram, job: JobId) -> None:
+        """Keep a job's inputs in its program's file. That has no name, so even a killed root leaves nothing behind."""
+        transient = self._server.inputs.transient
+        blocks = next((transient[other] for other in member.jobs if other in transient), None)
+        with contextlib.suppress(OSError):  # the store explains a full disk
+            transient[job] = blocks or TransientBlocks(tempfile.TemporaryFile(buffering=0, dir=self._data))  # noqa: SIM115
 
     def _build_server(self, program: Program) -> ApiServer:
         """Return an API server that contacts sites with a program's settings."""
@@ -124,6 +138,8 @@ class ProgramServer:
             with contextlib.suppress(SwarmError):  # on a full disk, the next program pauses the jobs
                 await self._pause_jobs(member)
                 await self._release_tasks(member)
+            for job in member.jobs & self._server.inputs.transient.keys():
+                self._server.inputs.transient.pop(job).close()
         self._server.waker.wake_all()
 
     async def _pause_jobs(self, member: LocalProgram) -> None:

@@ -183,6 +183,7 @@ class LocalClient(Client):
         self._directory = directory or data_directory(os.environ)
         #: Whether this client's workers run each unfinished job that it has queried.
         self._is_owner: dict[JobId, bool] = {}
+        self._is_for_pools = False
 
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
         """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
@@ -247,7 +248,13 @@ class LocalClient(Client):
         self._claim(job)
 
     def _claim(self, job: JobId) -> bool:
-        return self.join_link is not None and self._root is not None and self._root.membership.claim(job)
+        if self.join_link is None or self._root is None:
+            return False
+        return self._root.membership.claim(job, ends_with_program=self._is_for_pools)
+
+    def _reserve_for_pools(self) -> None:
+        """Declare that this client's jobs are pools' jobs, whose calls only this program's processes can run."""
+        self._is_for_pools = True
 
     def _resume(self, view: JobView) -> None:
         """Claim an unfinished job when it is first seen, and end its pause."""

@@ -9,6 +9,8 @@ block for being recent.
 
 A private root has its inputs in ``PrivateBlocks`` instead. Its jobs end with its process, so it keeps inputs only to
 save their next upload. One that arrives in a single request costs less to send again, and later roots consider it lost.
+A local swarm does the same with such inputs of a pool's job, whose calls can run only in the processes of its program.
+These blocks are *plain*: the ledger records them under their own CIDs, and backups and exports leave them out.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock, StoredBlock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
-from rendezvous.store.private_blocks import PrivateBlocks
+from rendezvous.store.private_blocks import PrivateBlocks, TransientBlocks
 from rendezvous.store.recent_blocks import RecentBlocks
 from rendezvous.store.space import has_room
 from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
@@ -50,6 +52,7 @@ class InputStore:
 
     Attributes:
         private: A private root's place for its inputs.
+        transient: A local swarm's place for the inputs of each job that ends with its program.
     """
 
     def __init__(self, ledger: Ledger, store: RootStore, seed: bytes) -> None:
@@ -58,6 +61,7 @@ class InputStore:
         self._key = hmac.digest(seed, b"task-swarm inputs", "sha256")
         self._recent = RecentBlocks()
         self.private: PrivateBlocks | None = None
+        self.transient: dict[JobId, TransientBlocks] = {}
 
     async def add(
         self,
@@ -73,13 +77,15 @@ class InputStore:
         With ``is_output``, they are a failed call's output, which nobody can upload again.
 
         Raises:
-            ContentMismatch: A block does not match its CID. A private root does not check leaves.
+            ContentMismatch: A block does not match its CID. Plain leaves are not checked.
             MalformedInput: A block is not part of a file, or the file is too large.
             StoreFull: There is not enough space.
         """
         if refusal := await self.check_space(job, sum(len(data) for _, data in blocks)):
             return refusal
-        names, sealed, children = await asyncio.to_thread(self._prepare, owner, input_cid, blocks, is_output=is_output)
+        names, sealed, children = await asyncio.to_thread(
+            self._prepare, job, owner, input_cid, blocks, is_output=is_output
+        )
         stored = {cid: InputBlock(names[cid], len(data)) for cid, data in blocks}
         refusal = await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored, children=children))
         if refusal is None:
@@ -92,14 +98,12 @@ class InputStore:
     async def reuse(self, job: JobId, owner: str, input_cid: Cid, cids: Collection[Cid]) -> list[Cid] | Refusal:
         """Add the leaves that the owner has already uploaded to an input, and return the others."""
         leaves = [cid for cid in cids if is_raw(cid)]
-        lost: set[Cid] = set()
-        if self.private is not None:
-            missing = await asyncio.to_thread(self.private.list_missing, leaves)
-            lost = {self._name_private(owner, cid) for cid in missing}
+        # The plain blocks of a local swarm count as lost, because this job may outlast their program.
+        lost = set(leaves if self.private is None else await asyncio.to_thread(self.private.list_missing, leaves))
         stored = await self._ledger.read(lambda reader: reader.find_uploaded_blocks(owner, leaves, lost=lost))
         if refusal := await self._ledger.call(AddInputBlocks(job=job, input=input_cid, blocks=stored)):
             return refusal
-        contents = [(one.stored, None) for cid, one in stored.items() if not self._is_private(owner, cid, one.stored)]
+        contents = [(one.stored, None) for cid, one in stored.items() if one.stored != cid]
         for start in range(0, len(contents), _CHECKED_BLOCKS):
             lost.update(await self._store.missing(contents[start : start + _CHECKED_BLOCKS]))
         return [cid for cid in cids if cid not in stored or stored[cid].stored in lost]
@@ -128,8 +132,8 @@ class InputStore:
         """Return a block as it was uploaded, or None if it has been lost."""
         if (recent := self._recent.take(block.stored)) is not None:
             return recent
-        if self.private is not None and self._is_private(block.owner, cid, block.stored):
-            return await asyncio.to_thread(self.private.read, cid)
+        if block.stored == cid:
+            return await asyncio.to_thread(self._read_plain, cid)
         if (data := self._unseal(cid, block, await self._store.get_unverified(block.stored))) is not None:
             return data  # decryption has authenticated it
         return self._unseal(cid, block, await self._store.get(block.stored))
@@ -139,13 +143,18 @@ class InputStore:
         blocks = await self._ledger.read(lambda reader: reader.find_small_inputs(job, cids, max_bytes), brief=True)
         found = {cid: self._recent.take(block.stored) for cid, block in blocks.items()}
         for cid, block in blocks.items():
-            if found[cid] is None and self.private is not None and self._is_private(block.owner, cid, block.stored):
-                found[cid] = self.private.read(cid)  # it is too small to be worth a thread
+            if found[cid] is None and block.stored == cid:
+                found[cid] = self._read_plain(cid)  # it is too small to be worth a thread
         missing = {block.stored: cid for cid, block in blocks.items() if found[cid] is None}
         if missing and self._store.is_local:
             sealed = await self._store.get_many(missing)
             found |= {cid: self._unseal(cid, blocks[cid], sealed.get(stored)) for stored, cid in missing.items()}
         return found
+
+    def _read_plain(self, cid: Cid) -> bytes | None:
+        if self.private is not None:
+            return self.private.read(cid)
+        return next((blocks.read(cid) for blocks in list(self.transient.values()) if cid in blocks), None)
 
     def _unseal(self, cid: Cid, block: StoredBlock, sealed: bytes | None) -> bytes | None:
         if sealed is None:
@@ -156,34 +165,33 @@ class InputStore:
             return None
 
     def _prepare(
-        self, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]], *, is_output: bool
+        self, job: JobId, owner: str, input_cid: Cid | None, blocks: Collection[tuple[Cid, bytes]], *, is_output: bool
     ) -> tuple[dict[Cid, Cid], list[CompressedBlock], frozenset[Cid]]:
         """Return each block's stored name, the encrypted blocks for the store, and the CIDs that the blocks link to."""
         children = _list_children(blocks)
         cids = {cid for cid, _ in blocks}
         is_whole = input_cid is None or cids >= {input_cid, *children}
-        if self.private is not None and not is_output:
-            with contextlib.suppress(OSError, StoreFull):  # the store can free space, and explains a full disk
-                if is_whole:
-                    self.private.add_transient(blocks)
-                else:
-                    self.private.add_kept(blocks)
-                return {cid: self._name_private(owner, cid) for cid in cids}, [], children
+        if not is_output and self._add_plain(job, blocks, is_whole=is_whole):
+            return {cid: cid for cid in cids}, [], children
         sealed = {cid: self._seal(owner, cid, data) for cid, data in blocks}
         return {cid: block.cid for cid, block in sealed.items()}, list(sealed.values()), children
+
+    def _add_plain(self, job: JobId, blocks: Collection[tuple[Cid, bytes]], *, is_whole: bool) -> bool:
+        """Write blocks outside the store if they belong there, and return whether they have been written."""
+        transient = self.transient.get(job) if self.private is None else self.private.transient
+        with contextlib.suppress(OSError, StoreFull):  # the store can free space, and explains a full disk
+            if is_whole and transient is not None:
+                transient.add(blocks)
+                return True
+            if self.private is not None:
+                self.private.add_kept(blocks)
+                return True
+        return False
 
     def _seal(self, owner: str, cid: Cid, data: bytes) -> CompressedBlock:
         verify_block(cid, data)
         encrypted = ChaCha20Poly1305(self._derive_key(owner, cid)).encrypt(_NONCE, data, None)
         return CompressedBlock(raw_cid(encrypted), len(encrypted), wrap(encrypted))
-
-    def _is_private(self, owner: str, cid: Cid, stored: Cid) -> bool:
-        """Return whether a block was added to ``private``. A private root of 0.5.0 used the store instead."""
-        return self.private is not None and stored == self._name_private(owner, cid)
-
-    def _name_private(self, owner: str, cid: Cid) -> Cid:
-        """Return a name that no block in the store has."""
-        return raw_cid(self._derive_key(owner, cid))
 
     def _derive_key(self, owner: str, cid: Cid) -> bytes:
         return hmac.digest(self._key, f"{cid} {owner}".encode(), "sha256")

@@ -1,7 +1,7 @@
-"""The blocks of a private root's inputs. They are not in its store, so no host can read one by its CID.
+"""The blocks of inputs that only one program needs. They are not in the store, so nobody can read one by its CID.
 
 The program has just hashed them on this machine, and workers verify what they download. So they are neither hashed
-again nor encrypted. It can also send them again, so the directory is only a cache.
+again nor encrypted. It can also send them again, so a private root's directory is only a cache.
 """
 
 from __future__ import annotations
@@ -23,22 +23,24 @@ from swarm.storage.blocks import BlockStore
 __all__: list[str] = []
 
 
-class PrivateBlocks:
-    """Transient blocks in one file, and kept ones in a store. Its methods block, and several threads may use them."""
+class TransientBlocks:
+    """Blocks in one unbuffered file, which last until it is closed. Several threads may use its methods."""
 
-    def __init__(self, file: IO[bytes], store: BlockStore) -> None:
+    def __init__(self, file: IO[bytes]) -> None:
         self._file: Final = file
-        self._store: Final = store
         self._lock: Final = threading.Lock()
-        #: The size and the offset of each transient block.
+        #: The size and the offset of each block.
         self._ranges: Final[dict[Cid, tuple[int, int]]] = {}
         self._size_bytes = 0
-        #: The kept blocks that this process has written, until their first read. Later reads verify them.
-        self._unread: Final[set[Cid]] = set()
 
-    def add_transient(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
-        """Write blocks that last only as long as this process, or raise ``OSError``."""
+    def __contains__(self, cid: Cid) -> bool:
+        return cid in self._ranges
+
+    def add(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
+        """Write blocks, or raise ``OSError``."""
         with self._lock:
+            if self._file.closed:
+                raise OSError("the program has ended")
             for cid, data in blocks:
                 if cid in self._ranges:
                     continue
@@ -46,6 +48,25 @@ class PrivateBlocks:
                     raise OSError("the disk is full")
                 self._ranges[cid] = len(data), self._size_bytes
                 self._size_bytes += len(data)
+
+    def read(self, cid: Cid) -> bytes | None:
+        with self._lock:
+            return os.pread(self._file.fileno(), *self._ranges[cid]) if cid in self._ranges else None
+
+    def close(self) -> None:
+        with self._lock:
+            self._ranges.clear()
+            self._file.close()
+
+
+class PrivateBlocks:
+    """A private root's transient blocks, and its kept ones. Its methods block, and several threads may use them."""
+
+    def __init__(self, file: IO[bytes], store: BlockStore) -> None:
+        self.transient: Final = TransientBlocks(file)
+        self._store: Final = store
+        #: The kept blocks that this process has written, until their first read. Later reads verify them.
+        self._unread: Final[set[Cid]] = set()
 
     def add_kept(self, blocks: Collection[tuple[Cid, bytes]]) -> None:
         """Write blocks that later runs can reuse, or raise ``StoreFull``."""
@@ -57,12 +78,12 @@ class PrivateBlocks:
     def list_missing(self, cids: Collection[Cid]) -> list[Cid]:
         """Return the blocks that must be uploaded. The others count as used."""
         kept = self._store.sizes(cids, stamp=True)
-        return [cid for cid in cids if cid not in kept and cid not in self._ranges]
+        return [cid for cid in cids if cid not in kept and cid not in self.transient]
 
     def read(self, cid: Cid) -> bytes | None:
         """Return a block, or None if it is missing. One that proves to be damaged is deleted."""
-        if cid in self._ranges:
-            return os.pread(self._file.fileno(), *self._ranges[cid])
+        if cid in self.transient:
+            return self.transient.read(cid)
         if cid in self._unread and (block := self._store.get_unverified(cid)) is not None:
             self._unread.discard(cid)
             with contextlib.suppress(MalformedInput):

@@ -32,6 +32,7 @@ def open_local_client(environment: Mapping[str, str], processes: int = 0, labels
     settings = LocalSettings(workers=min(processes, 1), labels=labels, pool_processes=processes, crawl=False)
     client = open_local(settings, environment)
     client._trust_own_root()
+    client._reserve_for_pools()
     return client
 
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import hashlib
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import attrs
+from blake3 import blake3
 from cachetools import LRUCache
 
 from swarm.content.calls import ArgumentPart, link_parts
@@ -78,7 +78,7 @@ class ArgumentUploader:
 
     def _upload_part(self, data: memoryview) -> ContentRef | None:
         """Return the input that holds a part of a call's arguments, or None if the part is small and new."""
-        digest = hashlib.sha256(data).digest()
+        digest = blake3(data).digest()
         with self._lock:
             is_new = digest not in self._parts
             part = self._parts.setdefault(digest, _Part())

@@ -55,6 +55,8 @@ class JobRequest(msgspec.Struct, frozen=True):
 
     job: str
     is_claim: bool
+    #: Only this program's processes can run the job's tasks, so its inputs need not outlast the program.
+    ends_with_program: bool = False
 
 
 class Membership:
@@ -89,9 +91,9 @@ class Membership:
         answer = self._exchange(program)
         return msgspec.json.decode(answer, type=JoinResponse) if answer else None
 
-    def claim(self, job: str) -> bool:
+    def claim(self, job: str, *, ends_with_program: bool = False) -> bool:
         """Have a job run by this program's workers. Return False if it belongs to another program."""
-        return self._exchange(JobRequest(job, is_claim=True)) == b"true\n"
+        return self._exchange(JobRequest(job, is_claim=True, ends_with_program=ends_with_program)) == b"true\n"
 
     def is_running(self, job: str) -> bool:
         """Return whether any program runs a job."""

@@ -199,7 +199,8 @@ class InputReader(Reader):
     def iter_stored_inputs(self) -> Iterator[Cid]:
         """Yield the CIDs of the encrypted blocks of all jobs that have not been deleted. Some may be repeated."""
         sql = """
-            SELECT stored FROM input_blocks WHERE stored > :after AND job NOT IN (SELECT n FROM deleted_jobs)
+            SELECT stored FROM input_blocks
+            WHERE stored > :after AND stored != cid AND job NOT IN (SELECT n FROM deleted_jobs)
             ORDER BY stored LIMIT :limit
         """
         yield from (row.stored for row in self._database.scan(sql, after=""))

@@ -213,7 +213,8 @@ class PatternRow(Row, frozen=True, tag="crawl_patterns"):
 class InputRow(Row, frozen=True, tag="input_blocks"):
     # Children must precede their nodes. The CIDs of leaves start with bafk, and those of nodes with bafy.
     source = """FROM (
-        SELECT *, NULL AS frame FROM input_blocks WHERE job = :job ORDER BY substr(cid, 1, 4), input, added_at
+        SELECT *, NULL AS frame FROM input_blocks WHERE job = :job AND stored != cid
+        ORDER BY substr(cid, 1, 4), input, added_at
     ) AS blocks"""
 
     input: NameText

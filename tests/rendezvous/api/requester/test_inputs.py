@@ -8,6 +8,7 @@ import itertools
 import json
 import os
 import random
+import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -22,7 +23,7 @@ from harness.api import HELLO, ApiHarness, Caller, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
-from rendezvous.store.private_blocks import open_private_blocks
+from rendezvous.store.private_blocks import TransientBlocks, open_private_blocks
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.content.calls import PARTS_LABEL, ArgumentPart, Call, link_parts
@@ -368,6 +369,20 @@ async def test_a_private_root_keeps_only_the_inputs_that_take_several_requests(t
             assert await list_missing(carol, LEAF) == []
             await check_readable(DATA, 2)
         assert await api.server.store.get_many([*list_stored(api), *DAG.blocks]) == {}  # hosts can read the store
+
+
+async def test_no_other_job_depends_on_the_inputs_that_end_with_a_program(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        job = await open_job(carol)
+        blocks = api.server.inputs.transient[job] = TransientBlocks(tempfile.TemporaryFile(buffering=0))  # noqa: SIM115
+        with contextlib.closing(blocks):
+            await upload(carol, job, DATA[:4_000_000])
+            assert blocks.read(LEAF) == DATA[:LEAF_BYTES]
+            assert list_stored(api) == set()
+            assert await list_missing(carol, LEAF) == [LEAF]
+            await upload(carol, await open_job(carol), DATA)
+        assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
 
 
 async def test_a_private_root_reuses_the_encrypted_inputs_of_an_earlier_release(tmp_path: Path) -> None:

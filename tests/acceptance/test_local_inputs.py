@@ -1,0 +1,48 @@
+"""The local swarm keeps a pool's arguments only while its program runs, and the inputs of other jobs for good."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+from harness.patience import TEST_TIMEOUT_S
+from harness.scene import command
+from swarm.local import LocalSettings, data_directory, open_local
+from swarm.process.retention import measure_tree
+
+pytestmark = pytest.mark.slow
+
+PROGRAM = """
+import random, zlib
+import swarm
+
+if __name__ == "__main__":
+    values = [random.Random(seed).randbytes(size) for seed, size in enumerate([20_000, 2_000_000, *[1_000_000] * 20])]
+    with swarm.Pool() as pool:
+        assert list(pool.map(zlib.crc32, values)) == list(map(zlib.crc32, values))
+"""
+SIZE_BYTES = 3_000_000
+
+
+@pytest.mark.parametrize("starts_root", [True, False], ids=["alone", "beside another program"])
+def test_a_backup_has_every_input_apart_from_the_arguments_of_pools(tmp_path, starts_root):
+    environment = {**os.environ, "XDG_DATA_HOME": str(tmp_path), "SWARM_PROFILE": "none"}
+
+    def run(*arguments):
+        options = {"env": environment, "cwd": tmp_path, "timeout": TEST_TIMEOUT_S}
+        done = subprocess.run(arguments, capture_output=True, text=True, check=False, **options)
+        assert done.returncode == 0, done.stderr
+        return done
+
+    (tmp_path / "program.py").write_text(PROGRAM)
+    if starts_root:
+        run(sys.executable, "program.py")
+    with open_local(LocalSettings(workers=1, pool_processes=1, crawl=False), environment) as client:
+        client.upload_input(client.open_job(), os.urandom(SIZE_BYTES))
+        if not starts_root:
+            run(sys.executable, "program.py")
+
+    data = data_directory(environment) / "root"
+    assert "warning" not in run(*command("swarm-root"), "backup", "backup", "--data", data).stderr
+    assert SIZE_BYTES < measure_tree(tmp_path / "backup") < 2 * SIZE_BYTES
