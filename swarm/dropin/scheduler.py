@@ -42,6 +42,8 @@ _OVERDUE_GROUP_S: Final = 0.5
 #: The first calls of a map wait this long for the others, so that a small one becomes one task for each process.
 _MAX_HOLD_S: Final = 0.02
 _SHARING_TICK_S: Final = 0.05
+#: The time between searches for late groups while the own lane is busy. Each search visits all of the workers' groups.
+_LATE_CHECK_S: Final = 0.2
 
 #: Calls that must fail with an exception once the lock has been released.
 _Endings = list[tuple[Sequence[Call], BaseException]]
@@ -85,6 +87,7 @@ class Scheduler:
         self._thread: Final = threading.local()
         self._ended: Final = threading.Event()
         self._held_until = 0.0
+        self._late_check_at = 0.0
         self._finished = 0
         self._skipped: Final[list[Call]] = []
         #: The groups that have ended, and whose calls are being delivered.
@@ -377,8 +380,7 @@ class Scheduler:
 
     def _feed_workers(self, workers: Lane, endings: _Endings) -> None:
         groups = self._lanes[workers]
-        # A submission costs much more than each of its tasks, so many workers get their next groups together.
-        wanted = max(1, workers.size // 2)
+        wanted = _count_batch(workers)
         while (first := self._peek_for_workers(workers, endings)) and self._count_room(workers, first) >= wanted:
             wanted = 1
             pace = self._paces[workers, first.context.name]
@@ -405,6 +407,7 @@ class Scheduler:
 
     def _offer(self, workers: Lane, endings: _Endings) -> None:
         """Give workers the calls that they would start sooner than the own lane."""
+        wanted = _count_batch(workers)
         while (first := self._peek_for_workers(workers, endings)) is not None:
             call_s = self.estimate_call_s(first.context.name)
             backlog_s = (len(self._waiting) + len(self._staying)) * call_s / self._own.size
@@ -415,8 +418,12 @@ class Scheduler:
             depth = self._choose_depth(workers, first, call_s)
             limit = depth * (workers.size - workers.abandoned)
             limit += min(len(workers.held), _MAX_HELD_PER_PROCESS * workers.size)
-            if len(self._lanes[workers]) >= limit or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
+            if depth == 1:  # any room is an idle process
+                wanted = 1
+            room = limit - len(self._lanes[workers])
+            if room < wanted or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
                 return
+            wanted = 1
             self._start(workers, self._take_offer(workers, first), endings)
 
     def _choose_depth(self, workers: Lane, first: Call, call_s: float) -> int:
@@ -447,6 +454,8 @@ class Scheduler:
         is_idle = len(self._lanes[self._own]) < self._own.size
         if not is_idle:
             self._patience.stop()
+            if time.monotonic() < self._late_check_at:
+                return False
         groups = self._lanes[workers]
         for group in list(reversed(groups)):
             if group.calls[0].is_wanted and not group.calls[0].is_next:  # the own lane could not start it
@@ -467,6 +476,7 @@ class Scheduler:
                     call.is_staying = True
                 self._waiting.extendleft(reversed(group.calls))
                 return True
+        self._late_check_at = time.monotonic() + _LATE_CHECK_S
         return False
 
     def _start(self, lane: Lane, group: Group, endings: _Endings) -> None:
@@ -551,6 +561,11 @@ class Scheduler:
                 self._patience.stop()
         if is_idle:
             self.on_idle()
+
+
+def _count_batch(workers: Lane) -> int:
+    """Return the number of groups that busy workers get together. A submission costs much more than each task in it."""
+    return max(1, (workers.size - workers.abandoned) // 2)
 
 
 def _withdraw(calls: Iterable[Call]) -> None:

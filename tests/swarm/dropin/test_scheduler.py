@@ -270,6 +270,30 @@ def test_many_workers_get_their_next_groups_together():
     assert list_results(futures) == ["workers"] * 101
 
 
+def test_helpers_get_their_next_groups_together_while_every_process_has_one():
+    own, workers, _, futures = share(200, call_s=1.0)
+    workers.size = 8
+    counts = []
+    for _ in range(6):
+        workers.finish_first()
+        counts.append(len(workers.running))
+    assert counts == [16, 15, 14, 13, 16, 15]
+    drain(own, workers)
+    assert set(list_results(futures)) == {"own", "workers"}
+
+
+def test_a_late_group_is_taken_back_while_the_own_lane_is_busy(monkeypatch):
+    own, workers, scheduler, futures = share(100, call_s=1.0)
+    workers.finish_first()
+    late = min(workers.running, key=lambda group: group.calls[0].chunk)
+    late.sent_at -= 60
+    monkeypatch.setattr("swarm.dropin.scheduler.time", SimpleNamespace(monotonic=lambda: time.monotonic() + 0.25))
+    scheduler.poll()
+    assert late not in workers.running
+    drain(own, workers)
+    assert futures[late.calls[0].chunk].result(0) == "own"
+
+
 def test_one_slow_task_does_not_decide_the_round_trip(monkeypatch):
     lane, tasks = create_job_lane()
     scheduler = Scheduler(FakeLane("own"), lane)
