@@ -418,13 +418,18 @@ class Scheduler:
             depth = self._choose_depth(workers, first, call_s)
             limit = depth * (workers.size - workers.abandoned)
             limit += min(len(workers.held), _MAX_HELD_PER_PROCESS * workers.size)
-            if depth == 1:  # any room is an idle process
+            if depth == 1 or not self._covers_round_trip(workers):  # a process would idle
                 wanted = 1
             room = limit - len(self._lanes[workers])
             if room < wanted or not sharing.is_worth_offering(backlog_s, workers.round_trip_s):
                 return
             wanted = 1
             self._start(workers, self._take_offer(workers, first), endings)
+
+    def _covers_round_trip(self, workers: Lane) -> bool:
+        """Return whether half of a round of groups keeps the workers busy until a submission has reached them."""
+        last = next(reversed(self._lanes[workers]), None)
+        return last is not None and len(last.calls) * self._paces[workers, last.name].call_s >= 2 * workers.round_trip_s
 
     def _choose_depth(self, workers: Lane, first: Call, call_s: float) -> int:
         """Return the number of groups for each worker's process. With only one, it idles for a round trip after each.

@@ -282,11 +282,25 @@ def test_helpers_get_their_next_groups_together_while_every_process_has_one():
     assert set(list_results(futures)) == {"own", "workers"}
 
 
+def test_helpers_get_each_group_at_once_if_it_is_shorter_than_two_round_trips(monkeypatch):
+    monkeypatch.setattr("swarm.dropin.groups._MAX_GROUP_S", 1.0)
+    monkeypatch.setattr(FakeLane, "round_trip_s", 0.6)
+    _, workers, _, _ = share(200, call_s=1.0)
+    workers.size = 8
+    for _ in range(6):
+        workers.finish_first()
+        assert len(workers.running) == 16
+
+
 def test_a_late_group_is_taken_back_while_the_own_lane_is_busy(monkeypatch):
+    started_at = time.monotonic()
     own, workers, scheduler, futures = share(100, call_s=1.0)
     workers.finish_first()
     late = min(workers.running, key=lambda group: group.calls[0].chunk)
     late.sent_at -= 60
+    monkeypatch.setattr("swarm.dropin.scheduler.time", SimpleNamespace(monotonic=lambda: started_at))
+    scheduler.poll()
+    assert late in workers.running  # the last search was too recent
     monkeypatch.setattr("swarm.dropin.scheduler.time", SimpleNamespace(monotonic=lambda: time.monotonic() + 0.25))
     scheduler.poll()
     assert late not in workers.running
