@@ -8,6 +8,7 @@ import os
 import signal
 import socket
 import tempfile
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -73,7 +74,7 @@ class ProgramServer:
                 writer.write(msgspec.json.encode(response) + b"\n")
                 async for line in reader:
                     async with self._lock:
-                        answer = self._answer(member, msgspec.json.decode(line, type=JobRequest))
+                        answer = await self._answer(member, msgspec.json.decode(line, type=JobRequest))
                     writer.write(msgspec.json.encode(answer) + b"\n")
             if member is not None:
                 await self._remove(member)
@@ -99,22 +100,32 @@ class ProgramServer:
         self._programs.connected += (member,)
         return member, JoinResponse()
 
-    def _answer(self, member: LocalProgram | None, request: JobRequest) -> bool:
+    async def _answer(self, member: LocalProgram | None, request: JobRequest) -> bool:
         if not request.is_claim:
             return self._programs.is_running(request.job)
         self._server.waker.wake_all()
         if member is None or not self._programs.claim(member, request.job):
             return False
         if request.ends_with_program:
-            self._open_inputs(member, request.job)
+            await self._open_inputs(member, request.job)
         return True
 
-    def _open_inputs(self, member: LocalProgram, job: JobId) -> None:
-        """Keep a job's inputs in its program's file. That has no name, so even a killed root leaves nothing behind."""
+    async def _open_inputs(self, member: LocalProgram, job: JobId) -> None:
+        """Give a job a file for its inputs. The file has no name, so even a killed root leaves nothing behind."""
         transient = self._server.inputs.transient
-        blocks = next((transient[other] for other in member.jobs if other in transient), None)
-        with contextlib.suppress(OSError):  # the store explains a full disk
-            transient[job] = blocks or TransientBlocks(tempfile.TemporaryFile(buffering=0, dir=self._data))  # noqa: SIM115
+        earlier = member.jobs & transient.keys()
+
+        def list_ended(reader: LedgerReader) -> list[JobId]:
+            return [one for one in earlier if (view := reader.job(one)) is None or view.done]
+
+        await self._close_inputs(await self._server.ledger.read(list_ended))  # a program may open pools for ever
+        if job not in transient:
+            with contextlib.suppress(OSError):  # the store explains a full disk
+                transient[job] = TransientBlocks(tempfile.TemporaryFile(buffering=0, dir=self._data))  # noqa: SIM115
+
+    async def _close_inputs(self, jobs: Iterable[JobId]) -> None:
+        for job in jobs:
+            await asyncio.to_thread(self._server.inputs.transient.pop(job).close)
 
     def _build_server(self, program: Program) -> ApiServer:
         """Return an API server that contacts sites with a program's settings."""
@@ -138,8 +149,7 @@ class ProgramServer:
             with contextlib.suppress(SwarmError):  # on a full disk, the next program pauses the jobs
                 await self._pause_jobs(member)
                 await self._release_tasks(member)
-            for job in member.jobs & self._server.inputs.transient.keys():
-                self._server.inputs.transient.pop(job).close()
+            await self._close_inputs(member.jobs & self._server.inputs.transient.keys())
         self._server.waker.wake_all()
 
     async def _pause_jobs(self, member: LocalProgram) -> None:

@@ -9,8 +9,8 @@ block for being recent.
 
 A private root has its inputs in ``PrivateBlocks`` instead. Its jobs end with its process, so it keeps inputs only to
 save their next upload. One that arrives in a single request costs less to send again, and later roots consider it lost.
-A local swarm does the same with such inputs of a pool's job, whose calls can run only in the processes of its program.
-These blocks are *plain*: the ledger records them under their own CIDs, and backups and exports leave them out.
+A local swarm keeps a pool's single-request inputs in ``TransientBlocks``, because only that pool can run their calls.
+Both kinds of block are *plain*: the ledger records them under their own CIDs, and backups and exports omit them.
 """
 
 from __future__ import annotations
@@ -154,7 +154,8 @@ class InputStore:
     def _read_plain(self, cid: Cid) -> bytes | None:
         if self.private is not None:
             return self.private.read(cid)
-        return next((blocks.read(cid) for blocks in list(self.transient.values()) if cid in blocks), None)
+        copies = (blocks.read(cid) for blocks in list(self.transient.values()))
+        return next((data for data in copies if data is not None), None)
 
     def _unseal(self, cid: Cid, block: StoredBlock, sealed: bytes | None) -> bytes | None:
         if sealed is None:

@@ -40,7 +40,7 @@ class TransientBlocks:
         """Write blocks, or raise ``OSError``."""
         with self._lock:
             if self._file.closed:
-                raise OSError("the program has ended")
+                raise OSError("the job has ended")
             for cid, data in blocks:
                 if cid in self._ranges:
                     continue

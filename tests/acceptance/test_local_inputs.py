@@ -22,6 +22,23 @@ if __name__ == "__main__":
     with swarm.Pool() as pool:
         assert list(pool.map(zlib.crc32, values)) == list(map(zlib.crc32, values))
 """
+SUCCESSIVE_POOLS = """
+import contextlib, glob, os
+import psutil, swarm
+
+def measure_unnamed_files():
+    for process in psutil.Process().children(recursive=True):
+        for path in glob.glob(f"/proc/{process.pid}/fd/*"):
+            with contextlib.suppress(OSError):
+                if "/local/root/" in os.readlink(path) and os.stat(path).st_nlink == 0:
+                    yield os.stat(path).st_size
+
+if __name__ == "__main__":
+    for _ in range(3):
+        with swarm.Pool(1) as pool:
+            assert sum(pool.map(len, [os.urandom(1_000_000) for _ in range(5)])) == 5_000_000
+            print(sum(measure_unnamed_files()) // 1_000_000)
+"""
 SIZE_BYTES = 3_000_000
 
 
@@ -46,3 +63,10 @@ def test_a_backup_has_every_input_apart_from_the_arguments_of_pools(tmp_path, st
     data = data_directory(environment) / "root"
     assert "warning" not in run(*command("swarm-root"), "backup", "backup", "--data", data).stderr
     assert SIZE_BYTES < measure_tree(tmp_path / "backup") < 2 * SIZE_BYTES
+
+
+def test_a_program_that_opens_many_pools_keeps_only_the_arguments_of_the_open_ones(tmp_path):
+    (tmp_path / "program.py").write_text(SUCCESSIVE_POOLS)
+    environment = {**os.environ, "XDG_DATA_HOME": str(tmp_path), "SWARM_PROFILE": "none"}
+    output = subprocess.check_output([sys.executable, "program.py"], cwd=tmp_path, env=environment, text=True)
+    assert output.split() == ["5", "5", "5"]

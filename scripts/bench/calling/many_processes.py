@@ -89,6 +89,8 @@ def _measure(caller: Caller, swarm: str, hosts: Sequence[str], seconds: float) -
     calls = [(start, end) for _, host, start, end in results if host != socket.gethostname()]
     first_at = _find_start(calls, processes) + MARGIN_S
     last_at = max(end for _, end in calls) - MARGIN_S
+    if last_at - first_at < MARGIN_S:
+        sys.exit("the hosts were busy for too short a time; try more --seconds")
     (first_at, first_s), *_, (last_at, last_s) = (sample for sample in samples if first_at < sample[0] < last_at)
     busy_s = sum(max(0.0, min(end, last_at) - max(start, first_at)) for start, end in calls)
     finished = sum(first_at < end <= last_at for _, end in calls)
