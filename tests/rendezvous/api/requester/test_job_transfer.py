@@ -24,6 +24,7 @@ from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import ArchiveTasks
 from rendezvous.ledger.space import PauseForSpace
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
+from rendezvous.store.private_blocks import TransientBlocks
 from swarm.cli.output import broken_text
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND
@@ -339,6 +340,18 @@ async def test_repeated_import_stores_the_input_whose_write_failed(old: ApiHarne
     assert "only part of the job" in (await load(new, lines[:2]))["jobs"][job]
     assert (await load(new, lines[2:]))["jobs"] == {job: ""}
     assert await new.server.inputs.read_small(job, [cid], 100) == {cid: b"input"}
+
+
+async def test_a_local_pools_arguments_are_not_exported(old: ApiHarness, new: ApiHarness, tmp_path: Path) -> None:
+    job = await start(old.operator)
+    cid = raw_cid(b"argument")
+    with (tmp_path / "arguments").open("w+b", buffering=0) as file:
+        old.server.inputs.transient[job] = TransientBlocks(file)
+        await old.server.inputs.add(job, "operator", None, [(cid, b"argument")])
+        lines = await export(old)
+
+    assert cid not in json.dumps(lines)
+    assert (await load(new, lines))["jobs"] == {job: ""}
 
 
 async def test_summary_names_the_paid_jobs_to_cancel(old: ApiHarness) -> None:

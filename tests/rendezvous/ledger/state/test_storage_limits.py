@@ -10,7 +10,7 @@ from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.state.storage_limits import SetStorageLimit, StorageLimit
-from swarm.content.cid import LEAF_BYTES, build
+from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.model import RefusalCode, Status
 from tests.rendezvous.ledger.jobs.test_deletion import delete
 
@@ -87,7 +87,7 @@ def test_migration_counts_existing_inputs_and_results(database):
     submit(world, "job")
     world.complete(ALICE, *world.claim(ALICE))
     dag = build(b"a" * LEAF_BYTES + b"b" * LEAF_BYTES)
-    blocks = {cid: InputBlock(cid, len(data)) for cid, data in dag.blocks.items()}
+    blocks = {cid: InputBlock(raw_cid(b"sealed " + data), len(data)) for cid, data in dag.blocks.items()}
     world.apply(AddInputBlocks(job="job", input=dag.root, blocks=blocks))
     world.close()
     engine = open_engine(database)
@@ -101,7 +101,7 @@ def test_migration_counts_existing_inputs_and_results(database):
     assert world.reader.find_storage_limit("owner") is None
     set_limit(world, 5)
     assert world.reader.find_storage_limit("owner") == StorageLimit(2 * LEAF_BYTES + 10, 5)
-    assert set(world.reader.iter_stored_inputs()) == set(blocks)
+    assert set(world.reader.iter_stored_inputs()) == {block.stored for block in blocks.values()}
     assert delete(world, "job") is None
     assert read_usage(world) == 0
     world.close()
