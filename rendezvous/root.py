@@ -271,6 +271,8 @@ def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSetting
 
         settings = _with_contract(settings, directory)
         signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
+    elif directory.contract_file.exists() and not directory.swarm.is_inspection:
+        log.warning("payments_off", hint="this root has a contract; add --rpc URL to pay rewards")
     return _StartUp(settings=settings, directory=directory, ledger_location=location, identity=identity, signer=signer)
 
 

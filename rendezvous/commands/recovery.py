@@ -184,8 +184,10 @@ def _describe_cost(report: Report) -> str:
         return f"Together, this is {cost} beyond the planned rewards."
     caveat = (
         " Absent workers may also be owed rewards. If those exceed a limit, you are asked again before they are paid."
+        " Running workers can take a minute to reconnect, so check again before you resume."
     )
-    return f"Resuming now can cost {cost} beyond the planned rewards.{caveat if report.awaited else ''}"
+    costs = f"can cost {cost}" if report.cost_wei else "costs nothing"
+    return f"Resuming now {costs} beyond the planned rewards.{caveat if report.awaited else ''}"
 
 
 def _describe_recovered(report: Report) -> Iterator[str]:

@@ -79,11 +79,12 @@ def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None
         command = command or click.get_current_context().command_path
         flags = ", ".join(map(_flag, local_settings))
         verb, noun = ("applies", "this setting") if len(local_settings) == 1 else ("apply", "these settings")
+        private = "; its root and workers need --allow-private" if "allow_private" in local_settings else ""
         raise ConfigurationError(
             f"{flags} {verb} only to local crawls",
             hint=f"you are logged in to {read_profile(os.environ).url}, whose operator controls {noun}\n"
             f"to crawl locally, run 'swarm logout' or SWARM_PROFILE=none {command} …\n"
-            f"to crawl on that swarm, omit {flags}",
+            f"to crawl on that swarm, omit {flags}{private}",
         )
 
 

@@ -1,4 +1,4 @@
-"""A test that an unpaid root never imports the payment modules."""
+"""Tests of a root that runs without payments."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from aiohttp.test_utils import TestServer
+from structlog.testing import capture_logs
 
 from harness.ledger import ALICE, CID, NOOP, new_task
 from rendezvous.ledger.models.ops import Cancel, DoneItem, FailedItem, ProcessPoll, Submit
@@ -56,3 +57,12 @@ def test_unpaid_root_does_not_import_payment_modules(tmp_path: Path) -> None:
     )
 
     assert result.stdout.splitlines()[-1:] == ["[]"], result.stderr
+
+
+async def test_a_root_that_has_a_contract_warns_if_payments_are_off(tmp_path: Path) -> None:
+    settings = RootSettings(data=tmp_path / "data", p2p=False)
+    for has_contract in (False, True):
+        with capture_logs() as logs:
+            async with open_root(settings, stop=asyncio.Event()) as root:
+                root.directory.contract_file.touch(0o600)
+        assert any(entry["event"] == "payments_off" for entry in logs) == has_contract

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarm.cli.base import print_warning
+from swarm.cli.base import is_logged_in, print_warning
 from swarm.cli.output import number_of
 from swarm.errors import ApiError, ConfigurationError
 from swarm.eth.amounts import show_wei
@@ -71,7 +71,11 @@ def _check_allowance(job: JobDefinition, account: AccountView, tasks: int) -> No
 def check_paid(account: AccountView) -> None:
     """Raise ``ApiError``, as the root would, if the swarm does not support payments."""
     if account.ethereum is None:
-        raise ApiError("unpaid_swarm", "this swarm has no payment contract; omit --reward")
+        if is_logged_in():
+            message = "payments are off on this root; omit --reward, or ask the operator to start it with --rpc"
+        else:
+            message = "the local swarm cannot pay rewards; omit --reward, or run: swarm login"
+        raise ApiError("unpaid_swarm", message)
 
 
 def _estimate_cost(job: JobDefinition, tasks: int) -> tuple[int, str]:

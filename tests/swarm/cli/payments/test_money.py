@@ -111,6 +111,7 @@ def test_quote_fails_in_unpaid_swarm(api: FakeApi, capsys: pytest.CaptureFixture
     code, out, err = swarm(capsys, "quote", "urls.txt", "--reward", "0.2eth")
     assert (code, out) == (1, "")
     assert "unpaid_swarm" in err
+    assert "--rpc" in err
 
 
 def test_quote_omits_gas_cost_without_base_fee(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
