@@ -555,6 +555,10 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._followers[job] = follower
         return follower
 
+    def _has_program_left(self, job: JobId) -> bool:
+        """Return whether a job lacks the program whose workers ran it. That can happen only on the local swarm."""
+        return False
+
     def _is_reading_results(self, job: JobId) -> bool:
         """Return whether a follower of a job may be downloading results."""
         follower = self._followers.get(job)

@@ -218,7 +218,7 @@ class LocalClient(Client):
 
     def adopt(self, job: JobId) -> None:
         """Let the next query resume a job that this client has only followed, if its program has left."""
-        if self.only_follows(job) and self._root is not None and not self._root.membership.is_running(job):
+        if self.only_follows(job) and self._has_program_left(job):
             self._is_owner.pop(job, None)
 
     def pause_others(self) -> None:
@@ -251,6 +251,9 @@ class LocalClient(Client):
         if self.join_link is None or self._root is None:
             return False
         return self._root.membership.claim(job, ends_with_program=self._is_for_pools)
+
+    def _has_program_left(self, job: JobId) -> bool:
+        return self._root is not None and not self._root.membership.is_running(job)
 
     def _reserve_for_pools(self) -> None:
         """Declare that this client's jobs are pools' jobs, whose calls only this program's processes can run."""

@@ -35,6 +35,7 @@ from swarm.pool.swarms import SharedSwarm
 from swarm.wire import JobView, TaskView
 
 if TYPE_CHECKING:
+    from swarm.api.results import Result
     from swarm.client import Client
 
 __all__: list[str] = []
@@ -43,6 +44,7 @@ F = TypeVar("F", bound=CallFuture[Any])
 
 MIN_POLL_INTERVAL_S: Final = 0.05
 MAX_POLL_INTERVAL_S: Final = 1.0
+_ABANDONED: Final = "the program that ran this call on the local swarm has ended; run that program again"
 #: The results of an attached job beyond this size wait in a temporary file.
 MAX_ATTACHED_BYTES: Final = 128_000_000
 _IMMUTABLE_TYPES: Final = (bytes, str, int, float)
@@ -151,6 +153,7 @@ class Collector:
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         status = client.job(job)  # read first, because the job may get its last calls during the listing
+        is_abandoned = self._is_abandoned(client, job)
         routes: dict[str, Route] = {}
         calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
         for view in client.tasks(job=job):
@@ -165,7 +168,8 @@ class Collector:
         futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
         _warn_if_partial(status, len(futures))
         if waiting:
-            self._start_thread(partial(self._receive, client, job, waiting), "pool_collect")
+            results = _iter_finished(client, job) if is_abandoned else client.as_completed(job, raw=True)
+            self._start_thread(partial(self._receive, results, waiting), "pool_collect")
         return futures
 
     def close(self) -> None:
@@ -184,6 +188,10 @@ class Collector:
                 self._client = self._resources.enter_context(self._swarm.open_reader())
             return self._client
 
+    def _is_abandoned(self, client: Client, job: JobId) -> bool:
+        """Return whether no process can run a job's unfinished calls any more."""
+        return self._swarm.ends_with_program and client._has_program_left(job)
+
     def _look_up(self, task: TaskId, future: CallFuture[Any], looked_up: Future[None]) -> None:
         """Finish a future if its call has finished."""
         try:
@@ -192,8 +200,8 @@ class Collector:
             call = _read_call(view)
             if (result := client.result(view, raw=True)) is not None:
                 _find_route(call, self._swarm).deliver(result, future, self._swarm.stream)
-            elif self._swarm.ends_with_program and client.job(view.job).is_paused:
-                raise SwarmError("the program that ran this call on the local swarm has ended")
+            elif self._is_abandoned(client, view.job) and client.task(task).status == view.status:
+                fail(future, SwarmError(_ABANDONED))
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
             _fail_all([future], exc)
             looked_up.set_exception(exc)
@@ -213,11 +221,11 @@ class Collector:
                     self._look_up(task, call.future, Future())
                     call.due_at = time.monotonic() + next(call.delays)
 
-    def _receive(self, client: Client, job: JobId, waiting: dict[TaskId, tuple[_AttachedFuture, Route]]) -> None:
+    def _receive(self, results: Iterator[Result], waiting: dict[TaskId, tuple[_AttachedFuture, Route]]) -> None:
         spool = _Spool()
         total_bytes = 0
         try:
-            for result in client.as_completed(job, raw=True):
+            for result in results:
                 if result.task in waiting:
                     future, route = waiting[result.task]
                     total_bytes += len(result.raw_record or b"")
@@ -231,6 +239,12 @@ class Collector:
             raise SwarmError("the call's job has ended without its result")
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
             _fail_all([future for future, _ in waiting.values()], exc)
+
+
+def _iter_finished(client: Client, job: JobId) -> Iterator[Result]:
+    """Yield the results of an abandoned job, and then raise the error of its other calls."""
+    yield from filter(None, (client.result(view, raw=True) for view in client.tasks(job=job)))
+    raise SwarmError(_ABANDONED)
 
 
 def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -> None:

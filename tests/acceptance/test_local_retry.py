@@ -2,12 +2,32 @@
 
 import json
 import shlex
+import subprocess
+import sys
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from harness.sites import open_site, reply
 from swarm.cli.base import run
 from swarm.cli.commands import cli
+
+KILLED_PROGRAM = """
+import os, time, swarm
+
+pool = swarm.Pool(1)
+pool.submit(abs, -1).result()
+pool.submit(abs, "text").exception()
+print(pool.job, pool.submit(time.sleep, 600).id, flush=True)
+os._exit(0)
+"""
+COLLECTING_PROGRAM = """
+import sys, swarm
+
+with swarm.Pool() as pool:
+    for future in (*pool.attach(sys.argv[1]), pool.get_future(sys.argv[2])):
+        print(future.exception() or future.result())
+"""
 
 
 @pytest.fixture
@@ -45,3 +65,18 @@ def test_remedies_work_when_followed_literally(swarm):
         empty = swarm("crawl", site.url, "-e", "t=h2::text", "--allow-private", "--rate", "0").err
         trial = shlex.split(empty.partition("debug it with: swarm ")[2].splitlines()[0])
         assert "no match for t=h2::text" in swarm(*trial).err
+
+
+@pytest.mark.slow
+def test_nothing_waits_for_the_calls_of_a_program_that_has_ended(swarm):
+    def run_program(*arguments):
+        return subprocess.check_output([sys.executable, "-c", *arguments], text=True, timeout=TEST_TIMEOUT_S)
+
+    job, task = run_program(KILLED_PROGRAM).split()
+
+    result, error, *unfinished = run_program(COLLECTING_PROGRAM, job, task).splitlines()
+    assert (result, error) == ("1", "bad operand type for abs(): 'str'")
+    assert ["run that program again" in line for line in unfinished] == [True, True]
+    for reference in (job, task):
+        assert "the program that ran these calls has ended" in swarm("retry", reference).err
+    assert "bad operand" in swarm("results", job, "--failed").out

@@ -3,14 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
 
 import click
 
 from swarm.cli.base import Command, as_json, connect, is_logged_in, print_notice
 from swarm.cli.output import number_of, print_json
 from swarm.cli.references import find_job
-from swarm.errors import ApiError
+from swarm.content.calls import LOCAL_KIND
+from swarm.errors import ApiError, SwarmError
+
+if TYPE_CHECKING:
+    from swarm.client import Client
 
 
 @click.command(cls=Command, examples=[("cancel a job", "swarm cancel JOB"), ("cancel one task", "swarm cancel TASK")])
@@ -37,12 +42,22 @@ def retry(id_: str, as_json: bool) -> None:
     """
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
+        if not is_logged_in():
+            _refuse_abandoned_calls(client, id_)
         response = _apply_to_job_or_task(id_, client.retry_job, client.retry)
         _print_response(response, "requeued", as_json)
         if not is_logged_in():
             job = client.task(id_).job if "task" in response else id_
             print_notice(f"to fetch the pages, run: swarm watch {job}")
             print_notice("repeat any local options, such as --rate or --allow-private")
+
+
+def _refuse_abandoned_calls(client: Client, id_: str) -> None:
+    """Keep the errors of a local pool whose program has ended, because no other program can run its calls."""
+    with suppress(ApiError):  # the retry explains an unknown ID
+        task = next(client.tasks(job=id_), None) or client.task(id_)
+        if task.kind == LOCAL_KIND and client._has_program_left(task.job):
+            raise SwarmError("the program that ran these calls has ended", hint="run that program again")
 
 
 def _apply_to_job_or_task(
