@@ -14,6 +14,7 @@ from harness.preloaded import run
 from harness.scene import command, until
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import parse_join_link
+from swarm.worker.status import read_status
 from tests.rendezvous.test_function_calls import build_call
 from tests.swarm.functions.test_children import SAMPLES
 
@@ -60,6 +61,7 @@ def test_pause_lets_a_call_finish_and_lasts_until_resume(scene, root, tmp_path):
     until(lambda: list(tmp_path.glob("gate.*")), "the call to start")
 
     assert run("swarm-worker", "pause", "--data", str(alice.data)).stdout.startswith("Paused. The worker finishes")
+    assert read_status(alice.data)[0].state == "paused"
     wait_until_paused()
     waiting = submit(root, build_call("echo"))
     gate.touch()

@@ -50,7 +50,7 @@ def pause(now: bool, **options: Any) -> None:
         _wait_for_status(directory, _is_freed)
         click.echo("Paused. The worker has released its tasks, and ended their processes.")
     else:
-        _wait_for_status(directory, lambda saved: saved.version or saved.state == "paused")  # 0.2.0 cannot pause
+        _wait_for_status(directory, lambda saved: saved.state == "paused" or _takes_no_tasks(saved))
         click.echo("Paused. The worker finishes the tasks that it holds, and takes no more.")
         click.echo(f"To end them at once, run: {suggest_command('pause', options['data'])} --now")
     click.echo(f"To continue, run: {suggest_command('resume', options['data'])}")
@@ -76,9 +76,12 @@ def resume(**options: Any) -> None:
         click.echo("It is not running.")
 
 
+def _takes_no_tasks(saved: WorkerStatus) -> bool:
+    return saved.version is not None and saved.state not in ("idle", "working")  # 0.2.0 has no version, and no pause
+
+
 def _is_freed(saved: WorkerStatus) -> bool:
-    has_work = saved.jobs or saved.tasks_running or saved.memory_bytes
-    return saved.version is not None and saved.state not in ("idle", "working") and not has_work
+    return _takes_no_tasks(saved) and not (saved.jobs or saved.tasks_running or saved.memory_bytes)
 
 
 def _wait_for_status(directory: Path, is_confirmed: Callable[[WorkerStatus], object]) -> None:
