@@ -13,7 +13,7 @@ PROJECT = Path(__file__).parents[2]
 LIST = Path(private_interfaces.__file__)
 PACKAGES = ("code", "content/serialization", "dropin", "functions", "pool", "privacy", "worker/code")
 #: Those packages also use private methods of our own classes in these modules.
-OWN_MODULES = ("api/client.py", "api/open_jobs.py", "client.py")
+OWN_MODULES = ("api/client.py", "api/open_jobs.py", "client.py", "local.py")
 PRIVATE_NAME = re.compile(r"(?<!\w)_[A-Za-z]\w*")
 DOTTED_NAME = re.compile(r"[\w.:]+")
 #: These look private, but are documented, are our own, or are not names of Python.
