@@ -20,6 +20,8 @@ __all__: list[str] = []
 
 #: The worker checks for a pause, and saves its status, once a second.
 CONFIRM_TIMEOUT_S: Final = 10.0
+#: For this long, a status may still say "connecting" or "offline" although the worker is taking tasks.
+OUTDATED_S: Final = 2.0
 POLL_INTERVAL_S: Final = 0.1
 
 
@@ -85,9 +87,13 @@ def _is_freed(saved: WorkerStatus) -> bool:
 
 
 def _wait_for_status(directory: Path, is_confirmed: Callable[[WorkerStatus], object]) -> None:
-    deadline = time.monotonic() + CONFIRM_TIMEOUT_S
-    while is_locked(directory) and not ((saved := read_status(directory)) and is_confirmed(saved[0])):
-        if time.monotonic() > deadline:
+    started_at = time.monotonic()
+    while is_locked(directory):
+        saved, _ = read_status(directory) or (None, 0.0)
+        waited_s = time.monotonic() - started_at
+        if saved is not None and is_confirmed(saved) and (saved.state == "paused" or waited_s > OUTDATED_S):
+            return
+        if waited_s > CONFIRM_TIMEOUT_S:
             hint = describe_stale_worker(directory) or "it may be suspended or outdated, or its disk may be full"
             raise ConfigurationError("the pause is saved, but the running worker has not confirmed it", hint=hint)
         time.sleep(POLL_INTERVAL_S)
