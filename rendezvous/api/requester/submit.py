@@ -263,7 +263,7 @@ def check_reward(task: PreparedTask, *, paid: bool) -> Refusal | None:
     if task.reward_wei and not paid:
         return Refusal(
             RefusalCode.UNPAID_SWARM,
-            "this root cannot pay rewards, because it runs without --rpc; submit the tasks without a reward",
+            "this swarm has no contract and cannot pay rewards; submit the tasks without a reward",
         )
     if task.reward_wei > MAX_WEI:
         return Refusal(RefusalCode.BAD_REQUEST, f"a reward can be at most {MAX_WEI} wei")
