@@ -107,7 +107,7 @@ def test_a_pool_repeats_an_initializer_that_has_failed(caller):
             queue.task_done()
             sys.exit(1)
         with multiprocessing.Pool(1, fail_once) as pool:
-            print(pool.map(abs, [-1]), flush=True)
+            print(pool.map(abs, [-1], chunksize=1), flush=True)
         queue = multiprocessing.JoinableQueue()
         with multiprocessing.Pool(1, consume, [queue]):
             for number in range(15):
