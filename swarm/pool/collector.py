@@ -153,7 +153,7 @@ class Collector:
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         status = client.job(job)  # read first, because the job may get its last calls during the listing
-        is_abandoned = self._is_abandoned(client, job)
+        is_abandoned = not status.done and self._is_abandoned(client, job)
         routes: dict[str, Route] = {}
         calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
         for view in client.tasks(job=job):
