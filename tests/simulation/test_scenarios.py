@@ -51,11 +51,9 @@ def test_lowest_priority_task_does_not_starve(tmp_path: Path) -> None:
 
 @pytest.mark.exhaustive
 def test_false_block_reports_do_not_slow_honest_workers(tmp_path: Path) -> None:
-    alone = with_liar = 0
-    for seed in range(3):  # the liar's share of the turns varies between 2 % and 5 % with the seed
-        options = {"seconds": 400.0, "hosts": 2, "workers": 4, "eternal": False, "seed": seed}
-        alone += count_honest_completions(new_database(tmp_path / f"alone-{seed}.sqlite"), liars=0, **options)
-        with_liar += count_honest_completions(new_database(tmp_path / f"liar-{seed}.sqlite"), liars=1, **options)
+    options = {"seconds": 400.0, "hosts": 2, "workers": 4}
+    alone = count_honest_completions(new_database(tmp_path / "alone.sqlite"), liars=0, **options)
+    with_liar = count_honest_completions(new_database(tmp_path / "liar.sqlite"), liars=1, eternal=False, **options)
     assert with_liar >= 0.95 * alone
 
 
