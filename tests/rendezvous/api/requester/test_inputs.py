@@ -21,6 +21,7 @@ import trio
 
 from harness.api import HELLO, ApiHarness, Caller, running_api
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
 from rendezvous.store.collect import collect_from
 from rendezvous.store.private_blocks import TransientBlocks, open_private_blocks
@@ -391,6 +392,18 @@ async def test_a_private_root_reuses_the_encrypted_inputs_of_an_earlier_release(
         await upload(carol, await open_job(carol), DATA)
         with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
             assert await list_missing(carol, LEAF) == []
+            assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
+
+
+async def test_a_private_root_asks_again_for_blocks_that_0_6_0_recorded_under_other_names(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        carol = await api.requester("carol")
+        blocks = {cid: InputBlock(raw_cid(cid.encode()), len(data)) for cid, data in DAG.blocks.items()}
+        await api.server.ledger.call(AddInputBlocks(job=await open_job(carol), input=DAG.root, blocks=blocks))
+        with open_private_blocks(tmp_path / "inputs") as api.server.inputs.private:
+            api.server.inputs.private.add_kept(DAG.blocks.items())
+            assert await list_missing(carol, LEAF) == [LEAF]
+            await upload(carol, await open_job(carol), DATA)
             assert (await download_leaf(api, carol)).body == DATA[:LEAF_BYTES]
 
 
