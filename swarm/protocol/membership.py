@@ -70,6 +70,8 @@ class Membership:
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(timeout_s)
         self._lock = threading.Lock()
+        #: True from the time that a message is sent until its answer arrives.
+        self._is_answer_due = False
         _sockets.add(self._socket)
         try:
             with _shorten(path) as address:
@@ -81,10 +83,8 @@ class Membership:
     @property
     def is_lost(self) -> bool:
         """True if the root has exited."""
-        poller = select.poll()
         with self._lock:
-            poller.register(self._socket, select.POLLIN)
-            return bool(poller.poll(0))
+            return bool(self._poll() & select.POLLHUP)
 
     def introduce(self, program: Program) -> JoinResponse | None:
         """Wait until the root is ready, and return its answer, or None if it has exited."""
@@ -101,25 +101,43 @@ class Membership:
 
     def close(self) -> bool:
         """Leave the swarm, which pauses this program's jobs. If it was the last one, wait and return True."""
-        is_last = False
+        received = b""
         with self._lock, self._socket, contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_WR)
-            while self._socket.recv(1024):  # a root that is stopping sends a line, and keeps its end until it exits
-                is_last = True
-        return is_last
+            while data := self._socket.recv(1024):
+                received += data
+        return b"" in received.splitlines()  # a root that is stopping sends an empty line, and closes when it exits
 
     def _exchange(self, message: Program | JobRequest) -> bytes:
-        answer = b""
+        """Send a message, and return its answer, which is empty if the root has exited."""
+        line = msgspec.json.encode(message) + b"\n"
         with self._lock:
             try:
-                self._socket.sendall(msgspec.json.encode(message) + b"\n")
-                while not answer.endswith(b"\n") and (data := self._socket.recv(1024)):
-                    answer += data
+                if self._is_answer_due or self._poll():
+                    self._read_answer()  # Ctrl-C interrupted the previous exchange, so its answer is discarded
+                self._is_answer_due = True
+                self._socket.sendall(line)
+                return self._read_answer()
             except TimeoutError as exc:
                 raise SwarmError("the local swarm does not respond", hint="see its log, root.log") from exc
             except OSError:
                 return b""
+
+    def _read_answer(self) -> bytes:
+        # The answer stays in the socket until it is no longer due. Otherwise, Ctrl-C between the two steps would make
+        # the next exchange wait for an answer that has already been read.
+        self._socket.recv(1, socket.MSG_PEEK)
+        self._is_answer_due = False
+        answer = b""
+        while not answer.endswith(b"\n") and (data := self._socket.recv(1024)):
+            answer += data
         return answer
+
+    def _poll(self) -> int:
+        """Return the socket's pending events, such as ``POLLIN`` and ``POLLHUP``."""
+        poller = select.poll()
+        poller.register(self._socket, select.POLLIN)
+        return sum(events for _, events in poller.poll(0))
 
 
 def listen(path: Path) -> socket.socket:

@@ -1,7 +1,9 @@
 """A program learns at once that its local swarm has stopped, and why."""
 
 import os
+import select
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import psutil
@@ -10,7 +12,8 @@ import pytest
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 from swarm.errors import SwarmError
-from swarm.local import LocalSettings, open_local
+from swarm.local import LocalSettings, _describe_program, data_directory, open_local
+from swarm.protocol.membership import Membership
 from tests.process_state import Baseline, list_processes
 
 pytestmark = pytest.mark.slow
@@ -60,3 +63,37 @@ def test_loss_of_any_process_is_reported_and_leaves_no_other(environment, name):
         os.kill(find_process(baseline, name), signal.SIGKILL)
         until(is_reported, "the error")
     until(lambda: not pids & list_processes().keys(), "the processes to exit")
+
+
+def interrupt_next_request(monkeypatch, *, after_s):
+    """Press Ctrl-C after the next request to the root's Unix socket has been sent."""
+    sendall = socket.socket.sendall
+
+    def send_and_interrupt(self, data):
+        sendall(self, data)
+        if self.family == socket.AF_UNIX:
+            monkeypatch.undo()
+            select.select([self], [], [], after_s)  # returns as soon as the answer has arrived
+            raise KeyboardInterrupt
+
+    monkeypatch.setattr(socket.socket, "sendall", send_and_interrupt)
+
+
+@pytest.mark.parametrize("wait_s", [0, TEST_TIMEOUT_S], ids=["before the answer", "after the answer"])
+def test_interrupted_request_affects_neither_later_requests_nor_leaving(environment, monkeypatch, wait_s):
+    with open_local(LocalSettings(workers=1), environment) as client:
+        job = client.open_job()
+        other = Membership(data_directory(environment) / "root.sock", timeout_s=TEST_TIMEOUT_S)
+        other.introduce(_describe_program(LocalSettings(), (), {}))
+
+        interrupt_next_request(monkeypatch, after_s=wait_s)
+        with pytest.raises(KeyboardInterrupt):
+            other.is_running(job)
+        assert not other.is_lost
+        assert [other.is_running("another"), other.is_running(job)] == [False, True]
+
+        interrupt_next_request(monkeypatch, after_s=wait_s)
+        with pytest.raises(KeyboardInterrupt):
+            other.is_running(job)
+        is_last = other.close()
+        assert not is_last
