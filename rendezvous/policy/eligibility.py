@@ -21,7 +21,14 @@ from rendezvous.policy.families import CALL, FamilyRules, choose_rules
 from rendezvous.policy.faults import SCOPE_SEPARATOR
 from rendezvous.policy.hours import Hours, check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
-from rendezvous.policy.quarantine import CLEAN, HostRecord, check_record, check_requeued, check_widely_blocked
+from rendezvous.policy.quarantine import (
+    CLEAN,
+    HostRecord,
+    check_record,
+    check_requeued,
+    check_strikes,
+    check_widely_blocked,
+)
 from rendezvous.policy.rate_limit import Bucket, check_host, check_swarm
 from rendezvous.policy.resources import check_size
 from rendezvous.policy.retry import PASSED_OVER_S
@@ -420,6 +427,9 @@ def decide(
         or check_widely_blocked(candidate.troubled)
         or check_egress(candidate.flag, host, prefix, now=now)
         or check_record(candidate.record, host, now=now)
+        or check_strikes(
+            candidate.record, host, held=candidate.host_held, has_cleaner_worker=has_cleaner_worker, now=now
+        )
         or check_anti_affinity(host, prefix, crowded=candidate.crowded)
         or (
             check_requeued(candidate.record, proven=candidate.proven, has_cleaner_worker=has_cleaner_worker, now=now)

@@ -204,6 +204,27 @@ def check_record(record: HostRecord, host: str, *, now: float) -> Refusal | None
     return None
 
 
+def check_strikes(record: HostRecord, host: str, *, held: int, has_cleaner_worker: bool, now: float) -> Refusal | None:
+    """Allow a worker with strikes only one task on the host at a time, until a success clears them.
+
+    Every grant uses part of the host's rate limit, even if the request is blocked. A worker that received several tasks
+    after each cool-off would waste the turns of the workers that the host does serve.
+
+    Args:
+        record: the worker's record on the host.
+        host: the host's name.
+        held: the number of tasks that the worker holds for the host.
+        has_cleaner_worker: another eligible live worker has a clean record on the host.
+        now: the ledger time in seconds.
+    """
+    if not (held and has_cleaner_worker) or record.is_clean(now):
+        return None
+    return Refusal(
+        RefusalCode.PASSED_OVER,
+        f"{host} recently refused this worker, which gets one task at a time there until a request succeeds",
+    )
+
+
 def check_widely_blocked(hosts: int) -> Refusal | None:
     """Reject a worker that is cooling off or quarantined on too many hosts at once."""
     if hosts < MAX_BLOCKING_HOSTS:

@@ -61,6 +61,8 @@ class Claimant:
     held: int = 0
     held_by_host: Counter[int] = attrs.field(factory=Counter)
     full_hosts: set[int] = attrs.field(factory=set)
+    #: The hosts on which it holds a task and has strikes.
+    probed_hosts: set[int] = attrs.field(factory=set)
     slow_held: int = 0
     plugins_held: int = 0
     renders_held: int = 0
@@ -77,6 +79,8 @@ class Claimant:
         self.held_by_host[host] += count
         if is_host_full(limits, name, self.held_by_host[host]):
             self.full_hosts.add(host)
+        if requirements.has_urls and not self.tx.rule_cache.record(self.poll.worker.n, host).is_clean(self.tx.now):
+            self.probed_hosts.add(host)
         if slow:
             self.slow_held += count
         if limits is not None and requirements.kind in limits.plugin_kinds:
@@ -135,7 +139,7 @@ class Claimants:
         by_worker: the claimants by worker number.
         connected_hosts: the names of the hosts that any claimant is connected to.
         host_filters: the claimants' filters that allow or deny hosts.
-        max_closed_hosts: an upper bound on the number of hosts that are full, excluded or slow for one claimant.
+        max_closed_hosts: an upper bound on the number of hosts that are full, probed, excluded or slow for a claimant.
         needs_host_checks: True if a claimant's eligibility may differ from host to host.
     """
 
@@ -148,7 +152,7 @@ class Claimants:
             host for poll in polls if (limits := poll.op.facts.limits) for host in limits.hosts
         }
         self.host_filters: Final = {rules for poll in polls if (rules := poll.op.facts.filter) and rules.has_host_rules}
-        max_full = max(len(claimant.full_hosts) for claimant in self.by_worker.values())
+        max_full = max(len(claimant.full_hosts | claimant.probed_hosts) for claimant in self.by_worker.values())
         max_excluded = max(len(claimant.excluded_hosts) for claimant in self.by_worker.values())
         self.max_closed_hosts: Final = max_full + max_excluded + len(self._slow_hosts)
         self.needs_host_checks: Final = bool(
@@ -198,7 +202,7 @@ class Claimants:
         are_calls_full = check_calls(
             poll.op.facts.limits, is_call=requirements.rules.uses_process, held=claimant.calls_held
         )
-        has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full
+        has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full or claimant.probed_hosts
         if not (self.needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
@@ -263,7 +267,7 @@ class Claimants:
             contexts=tx.rule_cache.contexts(requirements),
             has_other_worker=poll.worker.n in requirements.passed_over
             and self._has_other_worker(poll, requirements, host),
-            has_cleaner_worker=requirements.from_quarantine
+            has_cleaner_worker=(requirements.from_quarantine or number in claimant.probed_hosts)
             and host is not None
             and self._has_cleaner_worker(poll, requirements, host.n),
             slow=slow,

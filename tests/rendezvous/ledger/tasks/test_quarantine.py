@@ -111,6 +111,31 @@ def test_block_report_affects_only_that_worker_and_host(fleet: Fleet) -> None:
     assert fleet.code(ALICE, task) is None
 
 
+def test_blocked_worker_gets_one_task_at_a_time_until_a_request_succeeds(fleet: Fleet) -> None:
+    fleet.prove(BOB)
+    task = fleet.world.submit(*(new_task() for _ in range(10)))[-1]
+    fleet.block(ALICE, times=1)
+    elsewhere = fleet.world.submit(*(new_task(host=OTHER, priority=0) for _ in range(2)))
+    assert len(fleet.claim(BOB)) == 1
+
+    probe, *others = fleet.claim(ALICE, 5)
+    assert [lease.task for lease in others] == list(elsewhere)
+    refusal = fleet.refusal(ALICE, task)
+    assert refusal is not None
+    assert refusal.code is RefusalCode.PASSED_OVER
+    assert "one task at a time" in refusal.message
+
+    fleet.world.complete(ALICE, probe, cid=CID)
+    assert len(fleet.claim(ALICE, 5)) == 5
+
+
+def test_blocked_worker_is_not_limited_if_no_other_has_a_clean_record(fleet: Fleet) -> None:
+    fleet.prove(ALICE)
+    fleet.world.submit(*(new_task() for _ in range(10)))
+    fleet.block(ALICE, times=1)
+    assert len(fleet.claim(ALICE, 5)) == 5
+
+
 @pytest.mark.parametrize("reason", ["blocked", "http_5xx"])
 def test_retry_after_holds_the_host_for_all_workers(fleet: Fleet, reason: str) -> None:
     fleet.world.submit(new_task(), new_task())
