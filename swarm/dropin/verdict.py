@@ -125,7 +125,7 @@ class Verdict:
         first = hosts[0]
         places = [host.place for host in hosts]
         if first.error:
-            return first.hint or f"To test the connection, run:\n  {shell.join([*Place(first.place).words, 'true'])}"
+            return first.hint or _advise_on_connection(first.place)
         if self.pools.needs_hosts_in_place and not first.is_in_place:
             return ""
         if self._needs_trust(first):
@@ -226,3 +226,11 @@ def _omit_option(options: Iterable[str], flag: str, is_omitted: Callable[[str], 
         if not is_omitted(value):
             kept += [flag, value]
     return kept
+
+
+def _advise_on_connection(place: str) -> str:
+    name, _, port = place.partition(":")
+    if name and " " not in name and port.isdecimal():
+        option = shell.join(["--on", f"ssh -p {port} {name}"])
+        return f"ssh does not accept a port after a colon. Use:\n  {option}"
+    return f"To test the connection, run:\n  {shell.join([*Place(place).words, 'true'])}"

@@ -166,3 +166,9 @@ def test_what_leaves_this_machine_is_named_when_it_changes(tmp_path, monkeypatch
     assert run("AB", "lab1") == ["Sending: B"]
     assert run("AB", "lab2") == ["Sending: A, B"]
     assert run("AB", "lab1", None) == ["Sending: A, B"]  # a standing swarm gets them too
+
+
+def test_a_port_after_the_name_of_a_host_gets_the_form_that_ssh_accepts():
+    (message,) = judge([HostReport("maria@lab1:2222", State.FAILED, error="unknown host")]).describe_idle()
+
+    assert message.endswith("\n  --on 'ssh -p 2222 maria@lab1'")
