@@ -95,6 +95,7 @@ def tools_for(
     browser: SharedBrowser | None = None,
     inputs: Inputs | None = None,
     can_fetch: Callable[[str], bool] = lambda _: True,
+    can_negotiate: bool = False,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -116,6 +117,7 @@ def tools_for(
         browser: renders pages, if the owner has turned that on.
         inputs: opens the inputs of tasks.
         can_fetch: returns whether the tasks of a kind get the tools that fetch, render and parse pages.
+        can_negotiate: whether ``get`` takes the ``accept`` argument.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -210,6 +212,7 @@ def tools_for(
             download=grant_fetch,
             renderer=renderer,
             losses=losses,
+            can_negotiate=can_negotiate,
         )
 
     return build_tools

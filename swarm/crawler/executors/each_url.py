@@ -63,7 +63,13 @@ def choose_accept(fields: Mapping[str, str], each: str | None) -> str | None:
 
 def prepare_accept(tools: Tools, fields: Mapping[str, str], each: str | None) -> Tools:
     """Return tools that ask for HTML if the fields read it."""
-    if tools.download is None or (accept := choose_accept(fields, each)) is None:
+    accept = choose_accept(fields, each)
+    return tools if accept is None else with_accept(tools, accept)
+
+
+def with_accept(tools: Tools, accept: str | None) -> Tools:
+    """Return tools that send this ``Accept`` header, if they can. None accepts anything."""
+    if tools.download is None or not tools.can_negotiate:
         return tools
     fetch = partial(tools.download, accept=accept)
     return attrs.evolve(tools, fetch=fetch, refetch=fetch, download=fetch)

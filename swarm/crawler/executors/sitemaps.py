@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
-from functools import partial
 from itertools import zip_longest
 from typing import Final
 
@@ -14,7 +13,7 @@ from msgspec.structs import replace
 
 from swarm.content.losses import LossCode
 from swarm.content.outlinks import MAX_LINKS, Outlinks
-from swarm.crawler.executors.each_url import check_status
+from swarm.crawler.executors.each_url import check_status, with_accept
 from swarm.crawler.executors.scrape import DEFAULT_OK_STATUS
 from swarm.crawler.links.skips import DEFAULT_SITEMAP
 from swarm.crawler.parsing.parser import Parser
@@ -42,8 +41,8 @@ async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parse
     default = canonical(join_url(url, "/sitemap.xml"))
     checked = replace(outlinks, problems={**outlinks.problems, default: DEFAULT_SITEMAP})
     try:
-        fetch = partial(tools.download, is_sitemap=True, accept=None) if tools.download else tools.fetch
-        capture = await fetch(default)
+        download = with_accept(tools, None).download
+        capture = await (download(default, is_sitemap=True) if download else tools.fetch(default))
         check_status(capture, DEFAULT_OK_STATUS)
         parsed = await parser.extract(capture, {}, links={"url": default, "is_sitemap": True})
     except (TaskFailed, TaskDeferred) as exc:

@@ -244,7 +244,7 @@ async def test_parser_inherits_only_what_python_needs(children: Children, monkey
 
 
 async def test_the_scrapes_of_a_worker_share_its_parser(children: Children, tmp_path: Path) -> None:
-    async def fetch(url: str, **options: object) -> Capture:
+    async def fetch(url: str) -> Capture:
         return page(b"<h1>here</h1>")
 
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=None), owed=list)
