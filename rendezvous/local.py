@@ -160,6 +160,8 @@ class ProgramServer:
 
         for job in await self._server.ledger.read(list_running):
             why = f"the command that ran this job was stopped; to resume: swarm watch {job}"
+            if job in self._server.inputs.transient:  # only its own program could run it
+                why = "the program that ran these calls has ended; run that program again"
             await self._server.ledger.call(Pause(scope=Scope.JOB, name=job, who=OPERATOR, why=why))
 
     async def _release_tasks(self, member: LocalProgram) -> None:

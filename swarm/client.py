@@ -559,6 +559,9 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Return whether a job lacks the program whose workers ran it. That can happen only on the local swarm."""
         return False
 
+    def _check_resumable(self, job: JobId) -> None:
+        """Raise ``SwarmError`` if nothing can run a job's tasks any more. That can happen only on the local swarm."""
+
     def _is_reading_results(self, job: JobId) -> bool:
         """Return whether a follower of a job may be downloading results."""
         follower = self._followers.get(job)

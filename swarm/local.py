@@ -23,6 +23,7 @@ import attrs
 import orjson
 
 from swarm.client import Client, Receipt
+from swarm.content.calls import LOCAL_KIND
 from swarm.content.manifest import RENDER_LABEL
 from swarm.errors import ApiError, SwarmError
 from swarm.fork_server import ForkedWorker, ensure_address, start_fork_server
@@ -255,6 +256,15 @@ class LocalClient(Client):
     def _has_program_left(self, job: JobId) -> bool:
         return self._root is not None and not self._root.membership.is_running(job)
 
+    def _check_resumable(self, job: JobId) -> None:
+        if self._has_program_left(job) and self._belongs_to_other_pool(job):
+            raise SwarmError("the program that ran these calls has ended", hint="run that program again")
+
+    def _belongs_to_other_pool(self, job: JobId) -> bool:
+        """Return whether a job has calls that only the processes of another program's pool can run."""
+        task = None if self._is_for_pools else next(self.tasks(job=job), None)
+        return task is not None and task.kind == LOCAL_KIND
+
     def _reserve_for_pools(self) -> None:
         """Declare that this client's jobs are pools' jobs, whose calls only this program's processes can run."""
         self._is_for_pools = True
@@ -266,7 +276,8 @@ class LocalClient(Client):
             _check_space(self._directory, LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if not (view.done or awaits_repair or job in self._is_owner):
-            self._is_owner[job] = self._claim(job)
+            may_claim = self.join_link is not None and (view.crawl is not None or not self._belongs_to_other_pool(job))
+            self._is_owner[job] = may_claim and self._claim(job)
             if self._is_owner[job]:
                 with suppress(ApiError):  # the job was not paused
                     self._connection.call("DELETE", "/v1/rules", dict[str, Any], params={"kind": "pause", "job": job})
@@ -287,6 +298,7 @@ class LocalClient(Client):
         view = super()._review_status(self.job(job))  # its program may have finished it just before leaving
         if view.done or any(warning.is_paused for warning in view.warnings):
             return view
+        self._check_resumable(job)
         raise SwarmError(
             f"job {job} is paused, because no command is running it",
             hint=f"to resume it, rerun its command, or run: swarm watch {job}\n"

@@ -166,7 +166,13 @@ class OpenJobCalls:
             job: The job ID.
             raw: Leave the ``records`` of function calls empty. Each result has its record in ``raw_record``.
         """
+        return self._follow_results(job, raw=raw, should_stop=lambda: False)
+
+    def _follow_results(self, job: JobId, *, raw: bool, should_stop: Callable[[], bool]) -> Iterator[Result]:
+        """Like ``as_completed``, but call ``should_stop`` whenever a wait for results has brought none."""
         for views, blocks in self._create_follower(job).follow_in_order():
+            if not views and should_stop():
+                return
             for group in split_views(views, blocks):
                 yield from self._reader.read_results(group, received=blocks, raw=raw)
 

@@ -9,7 +9,7 @@ import tempfile
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -168,7 +168,7 @@ class Collector:
         futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
         _warn_if_partial(status, len(futures))
         if waiting:
-            results = _iter_finished(client, job) if is_abandoned else client.as_completed(job, raw=True)
+            results = self._iter_results(client, job, waiting, is_abandoned=is_abandoned)
             self._start_thread(partial(self._receive, results, waiting), "pool_collect")
         return futures
 
@@ -221,6 +221,17 @@ class Collector:
                     self._look_up(task, call.future, Future())
                     call.due_at = time.monotonic() + next(call.delays)
 
+    def _iter_results(
+        self, client: Client, job: JobId, waiting: Container[TaskId], *, is_abandoned: bool
+    ) -> Iterator[Result]:
+        """Yield a job's results. If its program ends first, yield those that exist, and then raise an error."""
+        if not is_abandoned:
+            yield from client._follow_results(job, raw=True, should_stop=partial(self._is_abandoned, client, job))
+        if is_abandoned or self._is_abandoned(client, job):
+            views = (view for view in client.tasks(job=job) if view.id in waiting)
+            yield from filter(None, (client.result(view, raw=True) for view in views))
+            raise SwarmError(_ABANDONED)
+
     def _receive(self, results: Iterator[Result], waiting: dict[TaskId, tuple[_AttachedFuture, Route]]) -> None:
         spool = _Spool()
         total_bytes = 0
@@ -239,12 +250,6 @@ class Collector:
             raise SwarmError("the call's job has ended without its result")
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
             _fail_all([future for future, _ in waiting.values()], exc)
-
-
-def _iter_finished(client: Client, job: JobId) -> Iterator[Result]:
-    """Yield the results of an abandoned job, and then raise the error of its other calls."""
-    yield from filter(None, (client.result(view, raw=True) for view in client.tasks(job=job)))
-    raise SwarmError(_ABANDONED)
 
 
 def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -> None:

@@ -9,6 +9,7 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.sites import open_site, reply
+from swarm import Pool
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 
@@ -79,4 +80,21 @@ def test_nothing_waits_for_the_calls_of_a_program_that_has_ended(swarm):
     assert ["run that program again" in line for line in unfinished] == [True, True]
     for reference in (job, task):
         assert "the program that ran these calls has ended" in swarm("retry", reference).err
+    for command in ("watch", "resume"):
+        assert "the program that ran these calls has ended" in swarm(command, job).err
+    assert "run that program again" in swarm("why", task).out
     assert "bad operand" in swarm("results", job, "--failed").out
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("swarm")
+def test_attached_futures_fail_when_their_program_is_killed():
+    source = KILLED_PROGRAM.replace("os._exit(0)", "time.sleep(600)")
+    with subprocess.Popen([sys.executable, "-c", source], stdout=subprocess.PIPE, text=True) as program, Pool() as pool:
+        try:
+            finished, _, running = pool.attach(program.stdout.readline().split()[0])
+            assert finished.result(TEST_TIMEOUT_S) == 1
+            assert not running.done()
+        finally:
+            program.kill()
+        assert "run that program again" in str(running.exception(TEST_TIMEOUT_S))

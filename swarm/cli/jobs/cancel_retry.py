@@ -11,8 +11,7 @@ import click
 from swarm.cli.base import Command, as_json, connect, is_logged_in, print_notice
 from swarm.cli.output import number_of, print_json
 from swarm.cli.references import find_job
-from swarm.content.calls import LOCAL_KIND
-from swarm.errors import ApiError, SwarmError
+from swarm.errors import ApiError
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -56,8 +55,7 @@ def _refuse_abandoned_calls(client: Client, id_: str) -> None:
     """Keep the errors of a local pool whose program has ended, because no other program can run its calls."""
     with suppress(ApiError):  # the retry explains an unknown ID
         task = next(client.tasks(job=id_), None) or client.task(id_)
-        if task.kind == LOCAL_KIND and client._has_program_left(task.job):
-            raise SwarmError("the program that ran these calls has ended", hint="run that program again")
+        client._check_resumable(task.job)
 
 
 def _apply_to_job_or_task(

@@ -38,6 +38,7 @@ def resume(job: str | None) -> None:
         job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
             check_paused(client.job(job))  # a field warning has its own remedy
+            client._check_resumable(job)
             view = client.resume_job(job)
     advice = f"follow it with: swarm watch {job}" if is_logged_in() else "if its command has ended, rerun that command"
     click.echo(fit(f"resumed {view.name or job}; {advice}", sys.stdout))
