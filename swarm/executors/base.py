@@ -50,6 +50,19 @@ class _Variant:
         return self.function(*args, **kwargs)
 
 
+@attrs.frozen(eq=False)
+class NegotiatingFetch:
+    """A fetch function that is known to take the ``accept`` argument of ``Fetcher.get``. A plugin's may not."""
+
+    function: Callable[..., Awaitable[Capture]]
+    accept: str | None = None
+
+    def __call__(self, *args: Any, **kwargs: Any) -> Awaitable[Capture]:
+        if self.accept is not None:
+            kwargs["accept"] = self.accept
+        return self.function(*args, **kwargs)
+
+
 @attrs.frozen(kw_only=True)
 class Renderer:
     """A task's access to the browser. Use it through ``swarm.crawler.executors.render.read_page``.
@@ -97,7 +110,6 @@ class Tools:
         store_file: Like ``store``, for a file of up to 8 GB, in constant memory. Raises ``TaskFailed``.
         open_directory: Like ``open_input``, for an input that is a directory.
         read_input: Returns the content of an input that is one raw block, without caching it.
-        can_negotiate: Whether ``download`` takes the ``accept`` argument, which sets the ``Accept`` header.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -115,7 +127,6 @@ class Tools:
     store_file: Callable[..., Awaitable[ContentRef]] = attrs.field()
     open_directory: OpenInput = reject_input
     read_input: Callable[[ContentRef], Awaitable[bytes]] | None = None
-    can_negotiate: bool = False
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:
@@ -142,6 +153,17 @@ class Tools:
             if variant is not None and not isinstance(variant, _Variant):
                 variant = _Variant(variant, base)
             object.__setattr__(self, name, variant)
+
+
+def with_accept(tools: Tools, accept: str | None) -> Tools:
+    """Return tools that send this ``Accept`` header, or the default one for None. A plugin's functions are kept."""
+    variants = (tools.refetch, tools.download)
+    if not all(isinstance(variant, _Variant) and variant.function is tools.fetch for variant in variants):
+        return tools
+    if not isinstance(tools.fetch, NegotiatingFetch):
+        return tools
+    fetch = attrs.evolve(tools.fetch, accept=accept)
+    return attrs.evolve(tools, fetch=fetch, refetch=fetch, download=fetch)
 
 
 @attrs.frozen(kw_only=True)

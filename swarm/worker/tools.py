@@ -14,7 +14,7 @@ from swarm.api.client import ApiClient
 from swarm.api.robots import RobotsClient
 from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef
-from swarm.executors.base import Capture, Conditions, Renderer, TaskFailed, Tools, reject_input
+from swarm.executors.base import Capture, Conditions, NegotiatingFetch, Renderer, TaskFailed, Tools, reject_input
 from swarm.model import PURPOSE_KINDS, Address, Reason
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
@@ -192,6 +192,8 @@ def tools_for(
         if save_cookies is not None and grant.task.cookies is not None:
             cookies = SharedCookies(grant, save_cookies, get_session, losses=losses, watch=get_watch(grant.task.job))
             grant_fetch = partial(cookies.fetch, grant_fetch)
+        if can_negotiate:
+            grant_fetch = NegotiatingFetch(grant_fetch)
         if browser is not None:
             renderer = Renderer(
                 render=partial(render, browser, grant, **shared),
@@ -212,7 +214,6 @@ def tools_for(
             download=grant_fetch,
             renderer=renderer,
             losses=losses,
-            can_negotiate=can_negotiate,
         )
 
     return build_tools

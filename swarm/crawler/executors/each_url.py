@@ -9,10 +9,8 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from functools import partial
 from typing import Final
 
-import attrs
 import orjson
 from msgspec.structs import replace
 
@@ -22,7 +20,7 @@ from swarm.content.manifest import MAX_RENDER_WARNINGS, Rendering, UrlOutcome
 from swarm.crawler.executors.render import RenderedCapture, RenderSpec
 from swarm.crawler.extract.claims import MAX_HINT_BYTES, read_partial_error
 from swarm.crawler.extract.fields import JSON, REGEX, source_of
-from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
+from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools, with_accept
 from swarm.executors.details import MAX_DETAIL_CHARS, clean
 from swarm.model import PURPOSES, Reason
 from swarm.web.blocked import retry_after
@@ -63,16 +61,7 @@ def choose_accept(fields: Mapping[str, str], each: str | None) -> str | None:
 
 def prepare_accept(tools: Tools, fields: Mapping[str, str], each: str | None) -> Tools:
     """Return tools that ask for HTML if the fields read it."""
-    accept = choose_accept(fields, each)
-    return tools if accept is None else with_accept(tools, accept)
-
-
-def with_accept(tools: Tools, accept: str | None) -> Tools:
-    """Return tools that send this ``Accept`` header, if they can. None accepts anything."""
-    if tools.download is None or not tools.can_negotiate:
-        return tools
-    fetch = partial(tools.download, accept=accept)
-    return attrs.evolve(tools, fetch=fetch, refetch=fetch, download=fetch)
+    return with_accept(tools, choose_accept(fields, each))
 
 
 async def each_url(task: TaskBody, tools: Tools, process: ResponseHandler) -> Execution:

@@ -13,12 +13,12 @@ from msgspec.structs import replace
 
 from swarm.content.losses import LossCode
 from swarm.content.outlinks import MAX_LINKS, Outlinks
-from swarm.crawler.executors.each_url import check_status, with_accept
+from swarm.crawler.executors.each_url import check_status
 from swarm.crawler.executors.scrape import DEFAULT_OK_STATUS
 from swarm.crawler.links.skips import DEFAULT_SITEMAP
 from swarm.crawler.parsing.parser import Parser
 from swarm.errors import MalformedInput
-from swarm.executors.base import TaskDeferred, TaskFailed, Tools
+from swarm.executors.base import TaskDeferred, TaskFailed, Tools, with_accept
 from swarm.model import Reason
 from swarm.urls.canonical import canonical, host_of, join_url
 from swarm.web.robots import ROBOTS_PATH, decode_robots, find_sitemaps

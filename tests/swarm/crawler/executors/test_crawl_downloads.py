@@ -14,7 +14,7 @@ from swarm.crawler.access.direct import open_direct_fetcher
 from swarm.crawler.executors.crawl import Crawl
 from swarm.crawler.executors.sitemaps import add_sitemaps
 from swarm.crawler.parsing.parser import open_parser
-from swarm.executors.base import TaskFailed, Tools
+from swarm.executors.base import NegotiatingFetch, TaskFailed, Tools
 from swarm.web.fetcher import FetchSettings
 from swarm.wire import TaskBody
 
@@ -96,7 +96,8 @@ async def test_a_request_for_a_sitemap_does_not_ask_for_html(spec: dict[str, Any
     with open_site({"/": reply(b"<h1>Tea</h1>"), "/sitemap.xml": respond}) as site:
         url = f"{site.url}/sitemap.xml" if "is_sitemap" in spec else f"{site.url}/"
         async with open_direct_fetcher(FetchSettings(allow_private=True), role="test") as fetcher:
-            tools = Tools(fetch=fetcher.get, download=fetcher.get, store=store, worker="alice")
+            fetch = NegotiatingFetch(fetcher.get)
+            tools = Tools(fetch=fetch, refetch=fetch, download=fetch, store=store, worker="alice")
             await Crawl().run(
                 TaskBody(id="task", job="job", kind="crawl-page", urls=(url,), spec=SELECTORS | spec), tools
             )
