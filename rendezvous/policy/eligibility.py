@@ -426,10 +426,7 @@ def decide(
         or check_budget(candidate.held, candidate.budget)
         or check_widely_blocked(candidate.troubled)
         or check_egress(candidate.flag, host, prefix, now=now)
-        or check_record(candidate.record, host, now=now)
-        or check_strikes(
-            candidate.record, host, held=candidate.host_held, has_cleaner_worker=has_cleaner_worker, now=now
-        )
+        or _check_blocks(candidate, host, has_cleaner_worker=has_cleaner_worker, now=now)
         or check_anti_affinity(host, prefix, crowded=candidate.crowded)
         or (
             check_requeued(candidate.record, proven=candidate.proven, has_cleaner_worker=has_cleaner_worker, now=now)
@@ -452,6 +449,13 @@ def decide(
         )
         or _check_worker_limits(requirements, host, candidate)
         or (_check_rate_limits(host, bucket, swarm, now=now) if requirements.has_urls else None)
+    )
+
+
+def _check_blocks(candidate: Candidate, host: str, *, has_cleaner_worker: bool, now: float) -> Refusal | None:
+    refusal = check_record(candidate.record, host, now=now)
+    return refusal or check_strikes(
+        candidate.record, host, held=candidate.host_held, has_cleaner_worker=has_cleaner_worker, now=now
     )
 
 

@@ -205,7 +205,7 @@ def check_record(record: HostRecord, host: str, *, now: float) -> Refusal | None
 
 
 def check_strikes(record: HostRecord, host: str, *, held: int, has_cleaner_worker: bool, now: float) -> Refusal | None:
-    """Allow a worker with strikes only one task on the host at a time, until a success clears them.
+    """Allow a worker with strikes only one task on the host at a time, until they expire or a result clears them.
 
     Every grant uses part of the host's rate limit, even if the request is blocked. A worker that received several tasks
     after each cool-off would waste the turns of the workers that the host does serve.
@@ -221,7 +221,7 @@ def check_strikes(record: HostRecord, host: str, *, held: int, has_cleaner_worke
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,
-        f"{host} recently refused this worker, which gets one task at a time there until a request succeeds",
+        f"{host} recently refused this worker, which gets one task at a time there until it completes one",
     )
 
 

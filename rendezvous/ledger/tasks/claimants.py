@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import decode_requirements, encode_requirements
 from rendezvous.ledger.state.hosts import HostState
+from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.rules import RECORD, budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
@@ -26,7 +27,7 @@ from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
 from rendezvous.policy.claim_limits import check_calls, is_host_full
 from rendezvous.policy.egress import check_egress
-from rendezvous.policy.eligibility import Candidate, Requirements, decide
+from rendezvous.policy.eligibility import Candidate, Requirements, WorkerFacts, decide
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
 from rendezvous.policy.resources import Usage
@@ -62,7 +63,7 @@ class Claimant:
     held_by_host: Counter[int] = attrs.field(factory=Counter)
     full_hosts: set[int] = attrs.field(factory=set)
     #: The hosts on which it holds a task and has strikes.
-    probed_hosts: set[int] = attrs.field(factory=set)
+    probation_hosts: set[int] = attrs.field(factory=set)
     slow_held: int = 0
     plugins_held: int = 0
     renders_held: int = 0
@@ -80,7 +81,7 @@ class Claimant:
         if is_host_full(limits, name, self.held_by_host[host]):
             self.full_hosts.add(host)
         if requirements.has_urls and not self.tx.rule_cache.record(self.poll.worker.n, host).is_clean(self.tx.now):
-            self.probed_hosts.add(host)
+            self.probation_hosts.add(host)
         if slow:
             self.slow_held += count
         if limits is not None and requirements.kind in limits.plugin_kinds:
@@ -139,7 +140,7 @@ class Claimants:
         by_worker: the claimants by worker number.
         connected_hosts: the names of the hosts that any claimant is connected to.
         host_filters: the claimants' filters that allow or deny hosts.
-        max_closed_hosts: an upper bound on the number of hosts that are full, probed, excluded or slow for a claimant.
+        max_closed_hosts: an upper bound on the number of hosts that may be closed to one claimant.
         needs_host_checks: True if a claimant's eligibility may differ from host to host.
     """
 
@@ -152,9 +153,9 @@ class Claimants:
             host for poll in polls if (limits := poll.op.facts.limits) for host in limits.hosts
         }
         self.host_filters: Final = {rules for poll in polls if (rules := poll.op.facts.filter) and rules.has_host_rules}
-        max_full = max(len(claimant.full_hosts | claimant.probed_hosts) for claimant in self.by_worker.values())
+        max_busy = max(len(claimant.full_hosts | claimant.probation_hosts) for claimant in self.by_worker.values())
         max_excluded = max(len(claimant.excluded_hosts) for claimant in self.by_worker.values())
-        self.max_closed_hosts: Final = max_full + max_excluded + len(self._slow_hosts)
+        self.max_closed_hosts: Final = max_busy + max_excluded + len(self._slow_hosts)
         self.needs_host_checks: Final = bool(
             max_excluded or self._slow_hosts or tx.rule_cache.anti_affinity_hosts or self.host_filters
         )
@@ -202,12 +203,17 @@ class Claimants:
         are_calls_full = check_calls(
             poll.op.facts.limits, is_call=requirements.rules.uses_process, held=claimant.calls_held
         )
-        has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full or claimant.probed_hosts
+        has_limited_tasks = claimant.plugins_held or claimant.renders_held or are_calls_full or claimant.probation_hosts
         if not (self.needs_host_checks or has_limited_tasks or requirements.suspect or requirements.has_context):
             return
         self._eligibility.clear()
         if host.n in tx.rule_cache.anti_affinity_hosts and poll.op.facts.prefix is not None:
             self._holders.setdefault((host.n, poll.op.facts.prefix), set()).add(poll.worker.n)
+
+    def must_check_host(self, claimant: Claimant, requirements: Requirements, host: int) -> bool:
+        """Return whether a claimant that is eligible for some tasks in general may not be so on a host."""
+        has_restrictions = requirements.from_quarantine or bool(requirements.passed_over)
+        return self.needs_host_checks or has_restrictions or host in claimant.probation_hosts
 
     def is_eligible(
         self, poll: PollState, number: int, requirements: Requirements, host: HostState | None = None
@@ -267,9 +273,7 @@ class Claimants:
             contexts=tx.rule_cache.contexts(requirements),
             has_other_worker=poll.worker.n in requirements.passed_over
             and self._has_other_worker(poll, requirements, host),
-            has_cleaner_worker=(requirements.from_quarantine or number in claimant.probed_hosts)
-            and host is not None
-            and self._has_cleaner_worker(poll, requirements, host.n),
+            has_cleaner_worker=host is not None and self._has_cleaner_worker(poll, requirements, host),
             slow=slow,
             swarm=self._swarm.bucket if self._swarm is not None and rate_limited else None,
             now=tx.now,
@@ -301,19 +305,27 @@ class Claimants:
             return False  # the others may be quarantined on some hosts, so each host is checked separately
         return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)
 
-    def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: int) -> bool:
-        """Return whether another capable live worker has a clean record on the host."""
-        tx, key = self._tx, (encode_requirements(requirements), host)
+    def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: HostState) -> bool:
+        """Return whether another live worker with a clean record could run the tasks, if a rule depends on that."""
+        if not (requirements.from_quarantine or host.n in self.by_worker[poll.worker.n].probation_hosts):
+            return False
+        tx, key = self._tx, (encode_requirements(requirements), host.n)
         clean = self._clean_workers.get(key)
         if clean is None:
-            capable = tx.workers(tx.fleet.eligible(requirements, now=tx.now))
+            live = tx.fleet.iter_eligible(requirements, now=tx.now)
+            capable = tx.workers([ref for ref, facts in live if self._may_visit(facts, host)])
             clean = {
                 worker.n
                 for worker in capable
-                if worker.accepted and tx.rule_cache.record(worker.n, host).is_clean(tx.now)
+                if worker.accepted and tx.rule_cache.record(worker.n, host.n).is_clean(tx.now)
             }
             self._clean_workers[key] = clean
         return len(clean) > (poll.worker.n in clean)
+
+    def _may_visit(self, facts: WorkerFacts, host: HostState) -> bool:
+        """Return whether a worker accepts a host, and its network is not excluded from that host."""
+        flag = self._tx.rule_cache.flags(facts.prefix).get(host.n)
+        return not (declines(facts, host.host) or check_egress(flag, host.host, facts.prefix, now=self._tx.now))
 
     def _has_other_work(self, poll: PollState) -> bool:
         """Return whether work for a host that is not slow is available to this worker now or soon."""

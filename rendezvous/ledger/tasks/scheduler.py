@@ -237,9 +237,8 @@ class ReadyTasks:
             queue = queues.cursors[queue_n]
             if not queue.is_open:
                 continue  # drop the queue from this transaction
-            needs_host_check = claimants.needs_host_checks or queue.host.n in claimant.probed_hosts
             if queue.host.n in claimant.full_hosts or (
-                (needs_host_check or requirements.from_quarantine or requirements.passed_over)
+                claimants.must_check_host(claimant, requirements, queue.host.n)
                 and not claimants.is_eligible(poll, queue.requirements_n, requirements, queue.host)
             ):
                 self._skipped.append((heap, entry))

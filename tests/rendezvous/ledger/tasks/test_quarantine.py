@@ -28,6 +28,7 @@ from rendezvous.ledger.models.ops import FailedItem, HoldHost, LeaseRef, Process
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.model import Refusal, RefusalCode, Status, TaskId
+from swarm.wire.workers import TaskFilter
 
 #: alice and carol share a network.
 NETWORKS = {ALICE: "192.0.2.0/24", BOB: "198.51.100.0/24", CAROL: "192.0.2.0/24", DAVE: "203.0.113.0/24"}
@@ -111,7 +112,7 @@ def test_block_report_affects_only_that_worker_and_host(fleet: Fleet) -> None:
     assert fleet.code(ALICE, task) is None
 
 
-def test_blocked_worker_gets_one_task_at_a_time_until_a_request_succeeds(fleet: Fleet) -> None:
+def test_blocked_worker_gets_one_task_at_a_time_until_it_completes_one(fleet: Fleet) -> None:
     fleet.prove(BOB)
     task = fleet.world.submit(*(new_task() for _ in range(10)))[-1]
     fleet.block(ALICE, times=1)
@@ -129,11 +130,26 @@ def test_blocked_worker_gets_one_task_at_a_time_until_a_request_succeeds(fleet: 
     assert len(fleet.claim(ALICE, 5)) == 5
 
 
-def test_blocked_worker_is_not_limited_if_no_other_has_a_clean_record(fleet: Fleet) -> None:
-    fleet.prove(ALICE)
+def test_blocked_worker_is_not_limited_if_no_other_can_take_its_tasks(fleet: Fleet) -> None:
+    fleet.prove(ALICE, BOB)
     fleet.world.submit(*(new_task() for _ in range(10)))
     fleet.block(ALICE, times=1)
+    assert fleet.world.claim(BOB, facts=facts(filter=TaskFilter(allow_hosts=(OTHER,))), partial=True) == []
     assert len(fleet.claim(ALICE, 5)) == 5
+
+
+def test_worker_that_many_hosts_have_blocked_still_gets_the_tasks_of_another(fleet: Fleet) -> None:
+    fleet.prove(ALICE, BOB)
+    for number in range(8):
+        fleet.world.submit(*(new_task(host=f"site-{number}.test", priority=5) for _ in range(4)))
+        (lease,) = fleet.claim(ALICE)
+        fleet.fail(ALICE, lease)
+    fleet.world.advance(61.0)
+    fleet.claim(BOB)
+    elsewhere = fleet.world.submit(*(new_task(host=OTHER, priority=0) for _ in range(3)))
+
+    granted = [lease.task for _ in range(13) for lease in fleet.claim(ALICE)]
+    assert granted[8:] == list(elsewhere)
 
 
 @pytest.mark.parametrize("reason", ["blocked", "http_5xx"])
