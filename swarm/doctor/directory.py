@@ -19,12 +19,12 @@ from swarm.api.http import ApiHttp, decode_data
 from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
-from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput
+from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput, UntrustedSettings
 from swarm.model import TERMINAL
 from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import is_locked, read_address, read_private
-from swarm.protocol.signing import peer_id_from_seed
+from swarm.protocol.signing import peer_id_from_seed, verify_settings
 from swarm.wire import Response, decode
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
@@ -75,6 +75,11 @@ class Home:
     key_id: str | None = None
     ca_file: Path | None = None
     successor: str | None = None
+
+    @property
+    def is_used(self) -> bool:
+        """True if the user specified the directory, or its program is running."""
+        return self.is_named or is_locked(self.path)
 
 
 def find_home(path: Path, *, is_named: bool) -> Home | None:
@@ -162,6 +167,11 @@ def check_worker(home: Home) -> Iterator[Finding]:
     diagnostics = None
     try:
         with ApiHttp(home.url, home.key, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
+            if _is_other_swarm(api, home.key_id):
+                report = wrong if home.is_used else warning
+                message = f"the worker in {home.path} joined a different swarm, which used to be at {api.url}"
+                yield report("key", message, f"to join the current one: swarm-worker LINK --data {home.path}")
+                return
             diagnostics = decode_data(api.send("GET", "/v1/standing"), WorkerDiagnostics)
     except ApiUnreachable:
         return  # reported by the connectivity check
@@ -173,6 +183,15 @@ def check_worker(home: Home) -> Iterator[Finding]:
     yield ok("key", f"{home.url} accepts this worker's key")
     if is_running and diagnostics is not None:
         yield from check_diagnostics(diagnostics)
+
+
+def _is_other_swarm(api: ApiHttp, key_id: str | None) -> bool:
+    """Return whether a root's settings are validly signed by another key. The connectivity check reports errors."""
+    try:
+        _, signer = verify_settings(api.send("GET", "/settings"), key_id=None)
+    except (ApiError, MalformedInput, UntrustedSettings):
+        return False
+    return key_id not in (None, signer)
 
 
 def _read_last_options(path: Path) -> str:

@@ -69,7 +69,7 @@ def plan(
     saved_login = login
     homes, login = _follow_moved_roots(homes, login)
     # If the user is logged in, skip the roots that only unused directories refer to.
-    used = [home for home in homes if home.is_named or login is None or is_locked(home.path)]
+    used = [home for home in homes if home.is_used or login is None]
     keys = [login] if login is not None else []
     keys += [(home.url, home.key) for home in used if home.is_root and home.url and home.key]
     roots: dict[str, dict[str, Any]] = {}
@@ -80,11 +80,9 @@ def plan(
         roots = {url: {}}
         keys = [(root_url, key) for root_url, key in keys if is_same(root_url, url)]
         homes = [home for home in homes if data is not None or (home.url is not None and is_same(home.url, url))]
-    for home in homes:
-        if not home.is_root:
-            for root_url in roots:
-                if home.url is not None and is_same(home.url, root_url):  # check it with the worker's trust settings
-                    roots[root_url] = {"key_id": home.key_id, "ca_file": home.ca_file}
+    for root_url in roots:
+        has_key = any(is_same(root_url, known) for known, _ in keys)
+        roots[root_url] = _choose_trust(root_url, homes, has_key=has_key)
     checks: dict[str, Check] = {}
     if url is None and login is not None and saved_login is not None and login != saved_login:
         message = (
@@ -97,6 +95,18 @@ def plan(
     for home in homes:
         checks[str(home.path)] = partial(check_root if home.is_root else check_worker, home)
     return checks
+
+
+def _choose_trust(url: str, homes: Iterable[Home], *, has_key: bool) -> dict[str, Any]:
+    """Return the trust settings of a root's worker, if there is one.
+
+    An unused worker may belong to an earlier swarm at the same URL. If the user has a key for the root, that worker
+    must not make the root's check fail.
+    """
+    for home in homes:
+        if not home.is_root and home.url is not None and is_same(home.url, url):
+            return {"key_id": None if has_key and not home.is_used else home.key_id, "ca_file": home.ca_file}
+    return {}
 
 
 def check_browser(environment: Mapping[str, str]) -> Iterator[Finding]:

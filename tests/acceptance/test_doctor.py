@@ -116,6 +116,25 @@ def test_each_problem_is_reported_with_a_fix(scene: Scene) -> None:
     assert findings["door"]["next_step"].endswith("start it: swarm-root run")
 
 
+def test_worker_of_an_earlier_swarm_at_the_same_url_is_only_a_warning(scene: Scene) -> None:
+    earlier = scene.root("--p2p", "off", name="earlier")
+    alice = scene.worker(earlier, name="alice")
+    alice.process.stop()
+    earlier.process.stop()
+    (scene.directory / "profile.json").unlink()
+    scene.root("--p2p", "off", port=earlier.port)
+    data_home = scene.directory / "share" / "task-swarm"
+    data_home.mkdir(parents=True)
+    (data_home / "worker").symlink_to(alice.data)
+
+    code, findings = _doctor(scene)
+    assert (code, findings["door"]["verdict"], findings["key"]["verdict"]) == (0, "ok", "warning")
+    assert f"the worker in {data_home / 'worker'} joined a different swarm" in findings["key"]["says"]
+
+    code, findings = _doctor(scene, "--data", str(alice.data))
+    assert (code, findings["door"]["verdict"], findings["key"]["verdict"]) == (1, "wrong", "wrong")
+
+
 def test_replaced_root_reports_its_successor(scene: Scene) -> None:
     root = scene.root()
     alice = scene.worker(root, name="alice")
