@@ -111,6 +111,8 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
         print_text(f"copied swarm {root.swarm.name} to {root.path} for inspection; start it with: {start}")
         return
     print_text(f"restored swarm {root.swarm.name} to {root.path}; start it with your usual options: {start} …")
+    if root.copies.exists():
+        print_text("results stored in Kubo (--ipfs) are not in this backup: restore its repository too", err=True)
     if root.swarm.url is not None:
         print_text(f"it will replace the root at {root.swarm.url}")
     print_text(

@@ -50,6 +50,11 @@ def test_unrecoverable_results_are_reported(scene: Scene) -> None:
     assert f"Incomplete:\n  {PAGES} results could not be read" in result.stderr
     assert "/item/7)" in result.stderr
 
+    output = scene.directory / "kept.csv"
+    output.write_text("title\nTea\n")
+    assert "results could not be read" in read(scene, job, "-o", str(output)).stderr.partition("error:")[2]
+    assert output.read_text() == "title\nTea\n"
+
 
 def run_job(scene: Scene) -> tuple[Root, list[Worker], str]:
     """Run a job to completion and return the root, the workers and the job ID."""
@@ -71,5 +76,5 @@ def lose_blocks(root: Root) -> None:
     root.start()
 
 
-def read(scene: Scene, job: str) -> CompletedProcess[str]:
-    return run("swarm", "results", job, env={"SWARM_PROFILE": str(scene.directory / "profile.json")})
+def read(scene: Scene, job: str, *options: str) -> CompletedProcess[str]:
+    return run("swarm", "results", job, *options, env={"SWARM_PROFILE": str(scene.directory / "profile.json")})

@@ -7,6 +7,7 @@ from typing import Any
 
 from swarm.crawler.outputs.incomplete import Identify, list_repeated_gaps
 from swarm.crawler.outputs.target import DATABASES, Target
+from swarm.crawler.reports.catalog import UNREADABLE
 from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
 from swarm.errors import BadRun
 from swarm.jobs.report import JobReport, Severity
@@ -31,6 +32,8 @@ def check_replacement(report: JobReport, target: Target, identify: Identify, *, 
     if decision is Replacement.BAD_RUN:
         hint = report.select(Severity.BAD)[0].message
         raise BadRun(f"{target.name} was not changed because this run looks broken", hint=hint)
+    if decision is Replacement.EMPTY and any(gap.code == UNREADABLE.code for gap in report.gaps):
+        raise BadRun(f"{target.name} was not changed because this run's results could not be read")
     if decision is Replacement.EMPTY:
         raise BadRun(f"{target.name} was not changed because this run extracted nothing")
     return decision

@@ -105,6 +105,17 @@ def test_backup_keeps_referenced_blocks_that_root_lost(world: World, root: RootD
     assert set(store(backup_dir).cids()) == {raw_cid(data) for data in (page, result, b"later")}
 
 
+def test_backup_and_restore_say_that_kubo_is_not_included(
+    world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    root.copies.write_text("{}")
+    assert swarm_root("backup", tmp_path / "backup", data=root.path, ledger=located(world)) == 0
+    assert "Kubo" in capsys.readouterr().err
+    new = empty_ledger_url(world, tmp_path)
+    assert swarm_root("restore", tmp_path / "backup", data=tmp_path / "restored", ledger=new) == 0
+    assert "Kubo" in capsys.readouterr().err
+
+
 def test_replaced_root_cannot_overwrite_the_backup_of_its_successor(
     world: World, root: RootDirectory, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
