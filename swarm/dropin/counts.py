@@ -81,6 +81,17 @@ OWN_WORK: Final = Work()
 WORK: Final[collections.defaultdict[str, Work]] = collections.defaultdict(Work)
 
 
+def count_own_failure(error: BaseException) -> None:
+    """Count a call that has raised an exception on this machine. Other errors mean that it may never have started."""
+    if was_raised_by_call(error):
+        OWN_WORK.calls += 1
+
+
+def was_raised_by_call(error: BaseException) -> bool:
+    """Return whether an exception comes from a pool's process, which attaches its traceback as the cause."""
+    return type(error.__cause__).__name__.endswith("RemoteTraceback")
+
+
 def count_progress(keys: Collection[object], finished: int, submitted: int) -> tuple[int, int | None]:
     """Return the finished calls and the total of the running maps. If a total is unknown, count the pool's calls.
 

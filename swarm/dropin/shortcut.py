@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-from swarm.dropin.counts import OWN_WORK
+from swarm.dropin.counts import OWN_WORK, count_own_failure
 from swarm.dropin.guest.own import Chunk, Invocation, Reply
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.scheduler import Scheduler
@@ -88,6 +88,7 @@ class Shortcut:
                 self._changed.notify_all()
         self._scheduler.end_bypass()
         if isinstance(reply, BaseException):
+            count_own_failure(reply)
             finish(False, reply)
             return
         values, took_s, has_appended, *_ = reply

@@ -37,6 +37,24 @@ def test_without_other_options_both_lanes_finish_calls_and_secrets_stay_here(cal
     assert re.search(r"[1-9][\d,]* calls ran here, and [1-9][\d,]* on 'env ", screen), screen
 
 
+def test_the_summary_counts_a_call_that_raised_an_exception_here(caller):
+    (caller.directory / "invert.py").write_text(
+        textwrap.dedent("""
+            import contextlib, multiprocessing, operator
+
+            with multiprocessing.Pool(2) as pool:
+                for divisor in (2, 0, 1):
+                    with contextlib.suppress(ZeroDivisionError):
+                        pool.apply(operator.truediv, (1, divisor))
+        """)
+    )
+
+    with caller.watch("--on", HERE, "invert.py") as terminal:
+        assert terminal.wait() == 0
+
+    assert "3 calls on this machine took" in terminal.output
+
+
 @pytest.mark.netns
 @pytest.mark.sandbox
 @pytest.mark.sshd

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from swarm.content.dropin_format import split_verdict
 from swarm.dropin.calls import SharedChunk, index_parts
-from swarm.dropin.counts import OWN_WORK
+from swarm.dropin.counts import OWN_WORK, count_own_failure
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.guest.hooks import search_libraries
 from swarm.dropin.guest.own import FROM_CALL, Chunk, Reply, Setup, SharedCalls, Task, pickle_as_standard
@@ -183,6 +183,7 @@ class OwnLane(ProcessLane):
                 self.uses_loky = False  # our own pickles also cover locks, and globals that the script must create
                 finish(Outcome())
             else:
+                count_own_failure(exc)
                 finish(exc)
         else:
             self._finish(group, key, finish, reply)
@@ -190,6 +191,7 @@ class OwnLane(ProcessLane):
     def _finish(self, group: Group, key: TaskKey | None, finish: Finish, reply: Reply | BaseException) -> None:
         sent_ns = self._sent_ns.pop(group, time.time_ns())
         if isinstance(reply, BaseException):
+            count_own_failure(reply)
             finish(reply)
             return
         values, took_s, has_appended, written, has_commands, is_opaque = reply

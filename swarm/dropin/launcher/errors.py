@@ -13,6 +13,7 @@ from concurrent.futures.process import BrokenProcessPool
 from types import TracebackType
 from typing import Final
 
+from swarm.dropin.counts import was_raised_by_call
 from swarm.dropin.loading import load
 from swarm.dropin.notices import LOCAL_HINT
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError, TaskError
@@ -69,7 +70,7 @@ def _find_setup_error(error: BaseException) -> SwarmError | None:
         return None
     if isinstance(error, BrokenProcessPool) and error.__cause__ is not None:
         error = error.__cause__
-    if isinstance(error, TaskError) or type(error.__cause__).__name__.endswith("RemoteTraceback"):  # a call raised it
+    if isinstance(error, TaskError) or was_raised_by_call(error):
         return None
     if isinstance(error, ConfigurationError | ApiUnreachable):
         return error
