@@ -559,7 +559,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Return whether a job lacks the program whose workers ran it. That can happen only on the local swarm."""
         return False
 
-    def _check_resumable(self, job: JobId) -> None:
+    def _check_runnable(self, job: JobId) -> None:
         """Raise ``SwarmError`` if nothing can run a job's tasks any more. That can happen only on the local swarm."""
 
     def _is_reading_results(self, job: JobId) -> bool:

@@ -256,7 +256,7 @@ class LocalClient(Client):
     def _has_program_left(self, job: JobId) -> bool:
         return self._root is not None and not self._root.membership.is_running(job)
 
-    def _check_resumable(self, job: JobId) -> None:
+    def _check_runnable(self, job: JobId) -> None:
         if self._has_program_left(job) and self._belongs_to_other_pool(job):
             raise SwarmError("the program that ran these calls has ended", hint="run that program again")
 
@@ -276,6 +276,7 @@ class LocalClient(Client):
             _check_space(self._directory, LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if not (view.done or awaits_repair or job in self._is_owner):
+            # The first two conditions only save a request.
             may_claim = self.join_link is not None and (view.crawl is not None or not self._belongs_to_other_pool(job))
             self._is_owner[job] = may_claim and self._claim(job)
             if self._is_owner[job]:
@@ -298,7 +299,7 @@ class LocalClient(Client):
         view = super()._review_status(self.job(job))  # its program may have finished it just before leaving
         if view.done or any(warning.is_paused for warning in view.warnings):
             return view
-        self._check_resumable(job)
+        self._check_runnable(job)
         raise SwarmError(
             f"job {job} is paused, because no command is running it",
             hint=f"to resume it, rerun its command, or run: swarm watch {job}\n"

@@ -232,5 +232,5 @@ def _advise_on_connection(place: str) -> str:
     name, _, port = place.partition(":")
     if name and " " not in name and port.isdecimal():
         option = shell.join(["--on", f"ssh -p {port} {name}"])
-        return f"ssh does not accept a port after a colon. Use:\n  {option}"
+        return f"ssh does not accept a port after a colon. Name the host like this:\n  {option}"
     return f"To test the connection, run:\n  {shell.join([*Place(place).words, 'true'])}"

@@ -153,7 +153,6 @@ class Collector:
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         status = client.job(job)  # read first, because the job may get its last calls during the listing
-        is_abandoned = not status.done and self._is_abandoned(client, job)
         routes: dict[str, Route] = {}
         calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
         for view in client.tasks(job=job):
@@ -168,7 +167,7 @@ class Collector:
         futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
         _warn_if_partial(status, len(futures))
         if waiting:
-            results = self._iter_results(client, job, waiting, is_abandoned=is_abandoned)
+            results = self._iter_results(client, job, waiting)
             self._start_thread(partial(self._receive, results, waiting), "pool_collect")
         return futures
 
@@ -221,13 +220,10 @@ class Collector:
                     self._look_up(task, call.future, Future())
                     call.due_at = time.monotonic() + next(call.delays)
 
-    def _iter_results(
-        self, client: Client, job: JobId, waiting: Container[TaskId], *, is_abandoned: bool
-    ) -> Iterator[Result]:
+    def _iter_results(self, client: Client, job: JobId, waiting: Container[TaskId]) -> Iterator[Result]:
         """Yield a job's results. If its program ends first, yield those that exist, and then raise an error."""
-        if not is_abandoned:
-            yield from client._follow_results(job, raw=True, should_stop=partial(self._is_abandoned, client, job))
-        if is_abandoned or self._is_abandoned(client, job):
+        yield from client._follow_results(job, raw=True, should_stop=partial(self._is_abandoned, client, job))
+        if self._is_abandoned(client, job):
             views = (view for view in client.tasks(job=job) if view.id in waiting)
             yield from filter(None, (client.result(view, raw=True) for view in views))
             raise SwarmError(_ABANDONED)

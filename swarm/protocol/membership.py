@@ -70,7 +70,8 @@ class Membership:
         self._socket = socket.socket(socket.AF_UNIX)
         self._socket.settimeout(timeout_s)
         self._lock = threading.Lock()
-        #: True from the time that a message is sent until its answer arrives.
+        #: True until the last message's answer arrives. It is set first, because ``sendall`` handles signals after it
+        #: has sent a short message.
         self._is_answer_due = False
         _sockets.add(self._socket)
         try:

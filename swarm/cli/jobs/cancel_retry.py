@@ -55,7 +55,7 @@ def _refuse_abandoned_calls(client: Client, id_: str) -> None:
     """Keep the errors of a local pool whose program has ended, because no other program can run its calls."""
     with suppress(ApiError):  # the retry explains an unknown ID
         task = next(client.tasks(job=id_), None) or client.task(id_)
-        client._check_resumable(task.job)
+        client._check_runnable(task.job)
 
 
 def _apply_to_job_or_task(

@@ -37,8 +37,10 @@ def resume(job: str | None) -> None:
     with connect() as client:
         job = latest_job(client, job, is_change=True)
         with expect_job(client, job):
-            check_paused(client.job(job))  # a field warning has its own remedy
-            client._check_resumable(job)
+            view = client.job(job)
+            check_paused(view)  # a field warning has its own remedy
+            if not view.done:
+                client._check_runnable(job)
             view = client.resume_job(job)
     advice = f"follow it with: swarm watch {job}" if is_logged_in() else "if its command has ended, rerun that command"
     click.echo(fit(f"resumed {view.name or job}; {advice}", sys.stdout))
