@@ -64,6 +64,8 @@ class DiskSet(MutableSet[Key]):
 
     def __init__(self, keys: Iterable[Key] = ()) -> None:
         self._database = ScratchDatabase("member (key PRIMARY KEY) WITHOUT ROWID")
+        #: Writes share one cursor, because a connection keeps references to up to 200 cursors that have been dropped.
+        self._writer = self._database.connection.cursor()
         self._size = 0
         for key in keys:
             self.add(key)
@@ -91,4 +93,4 @@ class DiskSet(MutableSet[Key]):
 
     def _count_changes(self, sql: str, key: Key) -> int:
         with translate_scratch_errors():
-            return self._database.connection.execute(sql, (key,)).rowcount
+            return self._writer.execute(sql, (key,)).rowcount
