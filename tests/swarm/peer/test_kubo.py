@@ -264,13 +264,21 @@ async def test_bootstrap_kubo_without_dht_is_logged_once_and_not_queried(
         async with open_peer(config(**changes)) as alice:
             await eventually(alice.peers)
             await eventually(lambda: log_events(logs, "root_without_dht"))
-            await wait_for_rounds(logs, 2)  # let the current round finish
+            # Rounds overlap, so a request from before Kubo listed its protocols can outlast several of them.
+            await wait_for_rounds(logs, 2)
+            await eventually(lambda: not is_negotiating(alice))
+            await wait_for_rounds(logs, 2)  # libp2p logs the failure after it has reset the stream
             caplog.clear()
             await wait_for_rounds(logs, 10)
 
     assert not caplog.records
     assert [line["log_level"] for line in log_events(logs, "root_without_dht")] == ["info"]
     assert not [line for line in logs if line["log_level"] in {"warning", "error"}]
+
+
+def is_negotiating(peer: Peer) -> bool:
+    connections = peer._alive().host.get_network().get_connections()
+    return any(stream.get_protocol() is None for connection in connections for stream in connection.get_streams())
 
 
 def log_events(logs: list[MutableMapping[str, Any]], event: str) -> list[MutableMapping[str, Any]]:
