@@ -80,7 +80,7 @@ class MoneyReports:
 
         With ``is_fresh``, they include every result that has been accepted so far.
         """
-        if self._publisher.payer is None:
+        if not await self._may_have_payments():
             return {}
         from rendezvous.money.totals import read_costs
 
@@ -89,7 +89,7 @@ class MoneyReports:
 
     async def read_earnings(self, payees: Iterable[Address], *, wait: bool = True) -> dict[Address, EarningsView]:
         """Return the earnings of these payout addresses."""
-        if self._publisher.payer is None:
+        if not await self._may_have_payments():
             return {}
         from rendezvous.money.totals import list_earnings
 
@@ -111,6 +111,12 @@ class MoneyReports:
         from rendezvous.money.steps import read_steps
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
+
+    async def _may_have_payments(self) -> bool:
+        """Return whether this root pays, or an earlier one did. A root can be restarted without its wallet."""
+        if self._publisher.payer is not None:
+            return True
+        return await self._ledger.read(lambda reader: reader.has_payer(), brief=True)
 
     @property
     def _age_s(self) -> float:

@@ -99,6 +99,10 @@ class LedgerReader(
         swarm = [] if pauses.swarm is None else [pauses.swarm]
         return [*swarm, *pauses.hosts.values(), *pauses.jobs.values()]
 
+    def has_payer(self) -> bool:
+        """Return whether a root with a wallet has ever used this ledger."""
+        return bool(self._database.rows("SELECT address FROM senders LIMIT 1"))
+
     def term(self) -> int:
         """Return the term started by the last restore, or 0 if the ledger was never restored."""
         row = self._database.row("SELECT value FROM counters WHERE name = :name", name=TERM)

@@ -200,3 +200,10 @@ def test_requester_pays_within_allowance_and_payer_key_never_leaks(
     with sqlite3.connect(f"file:{data}/ledger.sqlite?mode=ro", uri=True) as ledger:
         dump = "\n".join(ledger.iterdump()).encode().lower()
     assert [secret for secret in hidden if secret.lower() in dump or secret.hex().encode() in dump] == []
+
+    # The payments are still shown if the root is started without the chain.
+    unpaid = scene.root("--p2p", "off")
+    assert unpaid.api.call("GET", f"/v1/jobs/{job}/cost").ok() == cost
+    assert "Cost 0.004 eth" in read_page(unpaid, f"/jobs/{job}")
+    assert [worker["earnings"]["paid_wei"] for worker in unpaid.api.workers()] == [str(4 * 10**15)]
+    assert "0.004 eth" in read_page(unpaid, "/")
