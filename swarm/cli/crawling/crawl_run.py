@@ -24,7 +24,6 @@ from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
 from swarm.errors import ConfigurationError, JobPaused
-from swarm.eth.amounts import show_wei
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 from swarm.jobs.runner import open_run
@@ -91,10 +90,6 @@ def check_crawl(job: JobDefinition) -> RequestOptions | None:
         job = draft_job(job)
     build_submission(job, request)
     check_budget(job, len(rules.start))
-    if job.options.reward_wei and job.options.budget_wei is None:
-        cost = show_wei(rules.max_pages * job.options.reward_wei)
-        warning = f"without --budget, this crawl may pay for {rules.max_pages:,} pages, which would cost {cost}"
-        click.echo(f"warning: {warning}", err=True)
     return request
 
 

@@ -14,6 +14,7 @@ from swarm.cli.crawling.submit_run import open_list
 from swarm.cli.local import refuse_local_settings
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
+from swarm.cli.options.payment import warn_of_missing_budget
 from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
@@ -38,10 +39,12 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     refuse_local_settings(select_local_settings(job), f"swarm {job.command}")
     if job.command == "crawl":
         request = check_crawl(job)
+        rules = build_rules(job)
+        warn_of_missing_budget(job, rules.max_pages)
         if job.auto:
             with connect() as client:
                 apply_auto(job, request, client)
-        yield build_submission(apply_examples(job, build_rules(job).start, request), request, default_name=schedule)
+        yield build_submission(apply_examples(job, rules.start, request), request, default_name=schedule)
     else:
         with open_list(job) as (urls, request):
             yield build_submission(job, request, default_name=schedule, urls=urls)

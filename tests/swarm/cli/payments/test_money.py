@@ -151,3 +151,11 @@ def test_crawl_checks_its_payment_options_before_submitting(
     assert code != 0
     assert expected in err
     assert not api.tasks
+
+
+def test_an_unpaid_swarm_does_not_ask_for_a_budget(api: FakeApi, capsys: pytest.CaptureFixture[str]) -> None:
+    api.account = {"owner": "alice", "role": "requester"}
+    _, _, err = swarm(capsys, "crawl", "https://site.example/", "--reward", "1gwei")
+
+    assert "payments are off" in err
+    assert "--budget" not in err
