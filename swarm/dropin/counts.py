@@ -83,7 +83,10 @@ WORK: Final[collections.defaultdict[str, Work]] = collections.defaultdict(Work)
 
 def count_own_failure(error: BaseException) -> None:
     """Count a call that has raised an exception on this machine. Other errors mean that it may never have started."""
-    if was_raised_by_call(error):
+    from concurrent.futures import BrokenExecutor
+
+    # A broken pool gives the same traceback to all of its calls, including those that were still waiting.
+    if was_raised_by_call(error) and not isinstance(error, BrokenExecutor):
         OWN_WORK.calls += 1
 
 

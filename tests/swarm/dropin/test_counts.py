@@ -1,9 +1,11 @@
 """The counts in the last row and in the summary of ``swarm python``."""
 
+from concurrent.futures import ProcessPoolExecutor
+
 import pytest
 
 from swarm.api.results import Result
-from swarm.dropin.counts import MapCount, Pools, Work, count_progress
+from swarm.dropin.counts import OWN_WORK, MapCount, Pools, Work, count_own_failure, count_progress
 from swarm.dropin.launcher.progress import Progress
 from swarm.dropin.launcher.summary import describe_run
 from swarm.model import Status
@@ -78,3 +80,17 @@ def test_the_summary_counts_tasks_if_it_would_miss_some_calls():
     progress = Progress()
     progress.add_result("of a fork", Result(task="task", urls=(), status=Status.COMPLETED, worker="attic"))
     assert describe_run(Work(), {}, progress.finish(), Pools(), 5.0) == "1 task completed on 1 machine."
+
+
+class Unloadable:
+    def __reduce__(self):
+        return int, ("not a number",)
+
+
+def test_a_failed_call_counts_but_those_of_a_broken_pool_do_not(monkeypatch):
+    monkeypatch.setattr(OWN_WORK, "calls", 0)
+    with ProcessPoolExecutor(1) as pool:
+        count_own_failure(pool.submit(int, "not a number").exception())
+        assert OWN_WORK.calls == 1
+        count_own_failure(pool.submit(Unloadable).exception())
+        assert OWN_WORK.calls == 1
