@@ -30,6 +30,8 @@ __all__: list[str] = []
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 30.0
+#: The delay before the first check, and between pages. The local swarm's worker may not live for a whole interval.
+CATCH_UP_S: Final = 1.0
 
 
 class JobCopies:
@@ -49,11 +51,13 @@ class JobCopies:
     async def run(self, list_deleted: Callable[[int], Awaitable[DeletedJobs]], era: Callable[[], int]) -> None:
         """Follow the root's deletions until cancelled."""
         cursor = evictions = cursor_era = 0
+        delay_s = CATCH_UP_S
         while True:
             try:
-                await trio.sleep(CHECK_INTERVAL_S)
+                await trio.sleep(delay_s)
             finally:
                 self._save()
+            delay_s = CHECK_INTERVAL_S
             try:
                 if evictions != self._storage.evictions:
                     evictions = self._storage.evictions
@@ -65,6 +69,8 @@ class JobCopies:
                 if paths := [path for path in map(self._locate, page.jobs) if path.exists()]:
                     await self._drop(paths)
                 cursor = page.cursor
+                if page.jobs:
+                    delay_s = CATCH_UP_S
             except (SwarmError, OSError) as exc:  # for example, the root is older
                 log.debug("copies_not_checked", reason=str(exc))
 

@@ -53,8 +53,21 @@ async def test_deletions_are_listed_again_after_a_restore(tmp_path, autojump_clo
         cursors.append(cursor)
         return DeletedJobs((), 7)
 
-    with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(130):
+    with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(100):
         copies = JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None)
         await copies.run(list_deleted, lambda: len(cursors) // 2)
 
     assert cursors == [0, 7, 0, 7]
+
+
+async def test_a_short_lived_worker_reads_every_page_of_deletions(tmp_path, autojump_clock):
+    cursors = []
+
+    async def list_deleted(cursor):
+        cursors.append(cursor)
+        return DeletedJobs(("job",), cursor + 1) if cursor < 2 else DeletedJobs((), cursor)
+
+    with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(10):
+        await JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None).run(list_deleted, lambda: 0)
+
+    assert cursors == [0, 1, 2]
