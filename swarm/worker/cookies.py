@@ -6,10 +6,11 @@ not part of the result, which is written to the worker's disk.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
-from urllib.parse import parse_qsl, unquote_plus
+from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
 import trio
 from msgspec.structs import replace
@@ -59,10 +60,7 @@ class SharedCookies:
         self._evidence = grant.task.login_evidence
         self._watch = watch
         is_discovered = grant.task.spec.get("depth") and "step" not in grant.task.spec
-        query = grant.task.url.partition("?")[2] if is_discovered else ""
-        values = {value.lower() for _, value in parse_qsl(query.replace(";", "&"))}
-        # A URL is not a setting: login pages store the page to return to.
-        self._query_values = {value for value in values if not value.startswith(("/", "http://", "https://"))}
+        self._link = grant.task.url if is_discovered else ""
 
     async def fetch(self, fetch: Callable[..., Awaitable[Capture]], *args: object, **kwargs: object) -> Capture:
         """Call ``fetch`` with the cookies, save the changes, and renew an expired login."""
@@ -84,7 +82,7 @@ class SharedCookies:
             if self._watch is not None:
                 self._watch.record_expiry(self._losses)
             capture, renewals = await fetch_once(), renewals + 1
-        await self._save_changes()
+        await self._save_changes(capture.final_url)
         return capture
 
     async def _is_logged_in(self, page: Capture, fetch: Callable[..., Awaitable[Capture]]) -> bool:
@@ -121,12 +119,12 @@ class SharedCookies:
             await self._save_changes()  # a response before the failure may have rotated the session
             raise
 
-    async def _save_changes(self) -> None:
+    async def _save_changes(self, final_url: str | None = None) -> None:
         if self._request is not None and self._request.is_exchange:  # its requester keeps the cookies
             return
         if changes := self._jar.take_changes():
             stored = {unquote_plus(cookie.value or "").strip('"').lower() for cookie in changes}
-            if stored & self._query_values:
+            if stored & _list_settings(self._link, final_url or self._link):
                 self._losses.add(LossCode.SWITCHED_VERSION)
             update = CookieUpdate(fence=self._fence, cookies=changes)
             dropped = await _call_with_retries(partial(self._save, self._task, update))
@@ -146,6 +144,22 @@ class SharedCookies:
         self._session = new.number
         self._evidence = new.evidence
         return is_newer
+
+
+def _list_settings(link: str, final_url: str) -> set[str]:
+    """Return the parts of a link that may select a version of the site, such as a language.
+
+    These are its query values, and its last path segment if it redirects to an unrelated URL, as ``/lang/de`` does. An
+    ordinary page may store its own name, for example as the most recently viewed item.
+    """
+    parts = urlsplit(link)
+    values = {value.lower() for _, value in parse_qsl(parts.query.replace(";", "&"))}
+    name = unquote_plus(parts.path.rstrip("/").rpartition("/")[2]).lower()
+    is_kept = re.search(rf"\b{re.escape(name)}\b", unquote_plus(urlsplit(final_url).path).lower())
+    if name and not is_kept and not name.isdecimal():  # /page/1 often redirects, and many cookies have that value
+        values.add(name)
+    # A URL is not a setting: login pages store the page to return to.
+    return {value for value in values if not value.startswith(("/", "http://", "https://"))}
 
 
 async def _call_with_retries(call: Callable[[], Awaitable[_T]]) -> _T:

@@ -85,6 +85,17 @@ def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
     assert crawl().report.find("switched_version").count == 3
 
 
+@pytest.mark.parametrize(("location", "is_reported"), [("/", True), ("/lang/de-guide", False), (None, False)])
+def test_a_stored_path_segment_is_a_doubt_if_the_link_leads_elsewhere(site, crawl, location, is_reported):
+    site.page("/", "/lang/de")
+    site.pages["/lang/de-guide"] = html("<h1>Guide</h1>")
+    site.pages["/lang/de"] = set_cookie(html("<h1>German</h1>"), "last=de")
+    if location:
+        site.pages["/lang/de"] = Response(status=302, headers=(("Set-Cookie", "last=de"), ("Location", location)))
+
+    assert bool(crawl().report.find("switched_version")) == is_reported
+
+
 def test_a_stored_return_url_is_not_a_setting(site, crawl):
     site.pages["/enter?redirect_to=%2Fp%2F1"] = set_cookie(html("<h1>Welcome</h1>"), "back=%2Fp%2F1")
     site.page("/", *site.pages)
