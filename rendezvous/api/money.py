@@ -1,4 +1,4 @@
-"""Costs and earnings for the API and the dashboard. In an unpaid swarm they are empty, and load no payment code."""
+"""Costs and earnings for the API and the dashboard. A swarm that has never paid loads no payment code."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class MoneyReports:
     """The current totals of a swarm's payments. Callers check who may see them.
 
     All payments are added up after a start, a recovery, a database failure or the reorg of a final block. Queries wait
-    for that. With ``wait=False``, they return nothing instead, as in an unpaid swarm.
+    for that. With ``wait=False``, they return nothing instead, unless this root does not pay.
 
     Attributes:
         is_loading: Whether the payments are being added up.
@@ -64,7 +64,7 @@ class MoneyReports:
         self._updating: Final = threading.Lock()
 
     async def run(self) -> None:
-        """Read the existing payments, then follow new ones. Return at once in an unpaid swarm."""
+        """Read the existing payments, then follow new ones. Return at once if this root does not pay."""
         while self._publisher.payer is not None:
             with contextlib.suppress(LedgerUnavailable):  # the next request or round tries again
                 await self.read_totals()
@@ -97,7 +97,7 @@ class MoneyReports:
         return await self._read(lambda _, sums: list_earnings(addresses, sums=sums), wait=wait) or {}
 
     async def read_totals(self, *, wait: bool = True) -> Totals | None:
-        """Return the payer's rewards and gas, or None in an unpaid swarm."""
+        """Return the payer's rewards and gas, or None if this root does not pay."""
         if (payer := self._publisher.payer) is None:
             return None
         from rendezvous.money.totals import read_totals
@@ -145,7 +145,7 @@ class MoneyReports:
                         return result
                     self.is_loading = True
                     self._fell_behind.set()
-            if not wait:
+            if not wait and self._publisher.payer is not None:  # otherwise, nothing loads them in the background
                 return None
             await self._load()
 

@@ -30,6 +30,11 @@ PAY_BY_CHANNEL = """
         covered, paid)
     SELECT %s, %s, n, 7 * n, '', '0', 0, '0', '0', 0, 0 FROM (SELECT %s::int AS n) rewards
 """
+ADD_PAYER = """
+    INSERT INTO senders (address, chain_id, contract, epoch, holder, held_until, next_nonce, anchor_number, anchor_hash,
+        since_number, since_balance_wei)
+    VALUES (%s, 1, %s, 1, '', 0, 0, 0, '', 0, '0')
+"""
 END_SESSIONS = """
     SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity
     WHERE datname = current_database() AND pid <> pg_backend_pid()
@@ -73,3 +78,14 @@ async def test_recount_is_skipped_by_callers_that_do_not_wait(tmp_path: Path, po
         totals = await money.read_totals()
         assert totals.owed_wei == 7 * (MAX_BACKLOG + 1)
         assert await money.read_totals(wait=False) == totals
+
+
+async def test_a_root_without_a_wallet_loads_many_earlier_payments(tmp_path: Path, postgres_database: str) -> None:
+    async with running_api(tmp_path, ledger=postgres_database) as api:
+        with psycopg.connect(postgres_database, autocommit=True) as database:
+            database.execute(ADD_PAYER, [PAYER, PAYER])
+            database.execute(PAY_INDIVIDUALLY, [PAYER, ALICE, MAX_BACKLOG + 1])
+
+        earnings = await api.server.money.read_earnings([ALICE], wait=False)
+
+        assert earnings[ALICE].pending_wei == str(7 * (MAX_BACKLOG + 1))
