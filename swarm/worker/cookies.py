@@ -37,6 +37,8 @@ _CALL_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 1.0
 #: Per page. The first may yield a session that another task requested and that has also expired.
 _MAX_RENEWALS: Final = 2
+#: The form of a code for a language, a country or a currency.
+_LOCALE_CODE: Final = re.compile(r"[a-z]{2,3}(?:[-_][a-z]{2,4})?")
 
 
 class SharedCookies:
@@ -149,14 +151,14 @@ class SharedCookies:
 def _list_settings(link: str, final_url: str) -> set[str]:
     """Return the parts of a link that may select a version of the site, such as a language.
 
-    These are its query values, and its last path segment if it redirects to an unrelated URL, as ``/lang/de`` does. An
-    ordinary page may store its own name, for example as the most recently viewed item.
+    These are its query values, and a code at the end of its path if it redirects, as ``/lang/de`` does. Other segments
+    do not count, because a page may store its own name, for example as the most recently viewed item.
     """
     parts = urlsplit(link)
     values = {value.lower() for _, value in parse_qsl(parts.query.replace(";", "&"))}
-    name = unquote_plus(parts.path.rstrip("/").rpartition("/")[2]).lower()
-    is_kept = re.search(rf"\b{re.escape(name)}\b", unquote_plus(urlsplit(final_url).path).lower())
-    if name and not is_kept and not name.isdecimal():  # /page/1 often redirects, and many cookies have that value
+    path = parts.path.rstrip("/")
+    name = path.rpartition("/")[2].lower()
+    if _LOCALE_CODE.fullmatch(name) and not urlsplit(final_url).path.startswith(path):
         values.add(name)
     # A URL is not a setting: login pages store the page to return to.
     return {value for value in values if not value.startswith(("/", "http://", "https://"))}

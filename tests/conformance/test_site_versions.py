@@ -85,13 +85,23 @@ def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
     assert crawl().report.find("switched_version").count == 3
 
 
-@pytest.mark.parametrize(("location", "is_reported"), [("/", True), ("/lang/de-guide", False), (None, False)])
-def test_a_stored_path_segment_is_a_doubt_if_the_link_leads_elsewhere(site, crawl, location, is_reported):
-    site.page("/", "/lang/de")
-    site.pages["/lang/de-guide"] = html("<h1>Guide</h1>")
-    site.pages["/lang/de"] = set_cookie(html("<h1>German</h1>"), "last=de")
+@pytest.mark.parametrize(
+    ("link", "location", "is_reported"),
+    [
+        ("/lang/de", "/", True),
+        ("/lang/pt-BR", "/pt-BR/", True),
+        ("/p/tea", "/p/tea-cosy", False),
+        ("/p/tea", None, False),
+        ("/sku/ab12", "/products/kettle", False),
+    ],
+)
+def test_a_link_that_stores_a_code_and_redirects_is_a_doubt(site, crawl, link, location, is_reported):
+    cookie = f"last={link.rpartition('/')[2]}"
+    site.pages[link] = set_cookie(html("<h1>Page</h1>"), cookie)
     if location:
-        site.pages["/lang/de"] = Response(status=302, headers=(("Set-Cookie", "last=de"), ("Location", location)))
+        site.pages[location] = html("<h1>Target</h1>")
+        site.pages[link] = Response(status=302, headers=(("Set-Cookie", cookie), ("Location", location)))
+    site.page("/", link)
 
     assert bool(crawl().report.find("switched_version")) == is_reported
 

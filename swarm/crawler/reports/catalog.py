@@ -145,7 +145,7 @@ DROPPED_COOKIES: Final = _doubt(
 )
 SWITCHED_VERSION: Final = _doubt(
     LossCode.SWITCHED_VERSION.value,
-    "{count} stored a part of the URL in a cookie, which may change the prices or language of later pages",
+    "{count} stored part of the URL in a cookie, which may change the prices or language of later pages",
     "use `--exclude` for such links, or `--no-cookie-jar`",
 )
 INVALID_SITEMAPS: Final = _note(
