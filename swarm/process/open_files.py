@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import functools
 import gc
 import io
 import os
@@ -12,7 +13,7 @@ import sys
 from collections.abc import Container
 from typing import Final, NamedTuple
 
-from swarm.process.platform import find_descriptor_path, list_shared_mappings
+from swarm.process.platform import count_mapped_pages, find_descriptor_path, list_shared_mappings
 
 __all__: list[str] = []
 
@@ -34,7 +35,7 @@ def stamp_open_files() -> object:
     """Return a cheap value that changes with the shared mappings and with the number of descriptors."""
     list_directory, read_status = _ORIGINALS
     count = read_status("/dev/fd").st_size or len(list_directory("/dev/fd"))  # the former needs Linux 6.2
-    return count, list_shared_mappings()
+    return count, _recall_mappings(os.getpid(), count_mapped_pages())
 
 
 def list_open_files(ignored: Container[int] = ()) -> set[tuple[float, ...]]:
@@ -51,7 +52,7 @@ def list_open_files(ignored: Container[int] = ()) -> set[tuple[float, ...]]:
 def list_writable_files() -> set[OpenFile]:
     """Return the files, apart from the standard streams."""
     list_directory, read_status = _ORIGINALS
-    files = set(map(OpenFile, list_shared_mappings()))
+    files = set(map(OpenFile, _recall_mappings(os.getpid(), count_mapped_pages())))
     for descriptor in map(int, list_directory("/dev/fd")):
         try:
             if descriptor > _LAST_STANDARD and stat.S_ISREG(read_status(descriptor).st_mode):
@@ -61,6 +62,16 @@ def list_writable_files() -> set[OpenFile]:
         except OSError:  # the listing's own descriptor is closed by now
             continue
     return files
+
+
+@functools.lru_cache(maxsize=1)
+def _recall_mappings(_pid: int, _pages: int) -> frozenset[str]:
+    """Cache the mappings, because a recorder needs them after every call.
+
+    The cache misses a mapping that replaces another of the same size. One of Python's is still found, because it keeps
+    a descriptor open.
+    """
+    return list_shared_mappings()
 
 
 def has_unnamed_shared_memory() -> bool:

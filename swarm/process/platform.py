@@ -526,22 +526,27 @@ def find_descriptor_path(descriptor: int) -> str:
 
 
 def list_shared_mappings() -> frozenset[str]:
-    """Return the paths of the files that this process can change through its memory. Only Linux tells."""
+    """Return the paths of the files that this process can change through its memory. Only Linux tells.
+
+    This takes up to a few milliseconds, depending on the number of loaded libraries.
+    """
     try:
-        pages = read_fields("/proc/self/statm")
-        return _read_shared_mappings(os.getpid(), int(pages[0]) - int(pages[5]))
+        table = Path("/proc/self/maps").read_bytes()
     except OSError:
         return frozenset()
-
-
-@functools.lru_cache(maxsize=1)
-def _read_shared_mappings(_pid: int, _pages: int) -> frozenset[str]:
-    """Read the table, which takes about a millisecond. The size of all but the private data is the cache's key.
-
-    A fork must not use its parent's table, because that may have exchanged a mapping for another of the same size.
-    """
-    table = Path("/proc/self/maps").read_bytes()
     return frozenset(map(os.fsdecode, _SHARED_MAPPING.findall(table)))
+
+
+def count_mapped_pages() -> int:
+    """Return the size of the address space without the private data.
+
+    This is a cheap sign that the mappings have changed, but it stays the same if one replaces another of its size.
+    """
+    try:
+        pages = read_fields("/proc/self/statm")
+    except OSError:
+        return 0
+    return int(pages[0]) - int(pages[5])
 
 
 def read_fields(path: str) -> list[bytes]:

@@ -115,6 +115,21 @@ def test_a_mapped_file_is_sent_again_for_each_map(path):
             assert content in Root().share(path.parent)
 
 
+@pytest.mark.parametrize("map_keys", [range(3), [None] * 3], ids=["maps", "single calls"])
+def test_a_mapping_that_replaces_another_of_the_same_size_is_noticed(path, tmp_path, map_keys):
+    first, second, third = map_keys
+    tracker = Tracker(build_layout([str(path.parent)]))
+    other = tmp_path / "other"
+    other.write_text("old")
+    with other.open("r+b") as file, mmap.mmap(file.fileno(), 0):
+        tracker.find_changes(first, ())
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as memory:
+        for map_key, content in [(second, b"one"), (third, b"two")]:
+            memory[:] = content
+            tracker.request_listing()  # as after a pause
+            assert str(path) in tracker.find_changes(map_key, ())
+
+
 def test_resuming_compares_the_content_of_a_file_that_was_mapped(path):
     def describe(content):
         return replace(read_version(str(path)), is_recent=True, content=ContentRef(raw_cid(content), len(content)))
