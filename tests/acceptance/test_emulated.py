@@ -346,7 +346,8 @@ def test_windows_service_starts_at_logon_restarts_and_stops_cleanly(scene, netwo
     kill(windows, "swarm.process.logon")  # as a logoff does
     until(lambda: run(windows.command("status"))[0] == 1, "the worker to end with its supervisor")
     [at_logon] = read_run_key()
-    assert run([windows.python, "-c", f"import subprocess; subprocess.Popen({at_logon!r})"])[0] == 0
+    code, output = run([windows.python, "-c", f"import subprocess; subprocess.Popen({at_logon!r})"])
+    assert code == 0, output
     complete_task()
 
     code, output = run(windows.command("remove-service"))
