@@ -22,7 +22,7 @@ from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.arguments import iter_paths
 from swarm.dropin.files.listing import DIRECTORY, Listing, Stamp
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, READING, WRITING_FLAGS, Operation, decode_event
-from swarm.process.platform import count_mapped_pages, list_shared_mappings
+from swarm.process.platform import list_shared_mappings
 
 __all__: list[str] = []
 
@@ -55,8 +55,6 @@ class Tracker:
         self._returned: Final[dict[object, set[str]]] = {}
         self._maps: Final[set[object]] = {None}
         self._mapped: frozenset[str] = frozenset()
-        #: The size of the mappings when they were read, or None if one may have been replaced since.
-        self._mapped_pages: int | None = None
         self._needs_listing = True
         self._listing_s = 0.0
         self._checked_at = -math.inf
@@ -75,8 +73,6 @@ class Tracker:
         for key in [key for key in self._returned if key is None or key != map_key]:
             written |= self._returned.pop(key)
         has_paused = time.monotonic() - self._checked_at > min(self._listing_s, _MAX_PAUSE_S)
-        if map_key not in self._maps:
-            self.forget_mappings()  # compiled code maps files without an audit event
         if map_key not in self._maps or (map_key is None and has_paused):
             self._maps.add(map_key)
             self._needs_listing = True
@@ -92,9 +88,6 @@ class Tracker:
 
     def request_listing(self) -> None:
         self._needs_listing = True
-
-    def forget_mappings(self) -> None:
-        self._mapped_pages = None
 
     def note_write(self, file: str, *, removes_directory: bool) -> None:
         path = self.layout.resolve(file)
@@ -124,9 +117,7 @@ class Tracker:
     def _take_mapped(self) -> frozenset[str]:
         """Return the files that the program may have changed through its memory, which leaves their stamps alone."""
         earlier = self._mapped
-        if (pages := count_mapped_pages()) != self._mapped_pages:
-            self._mapped_pages = pages
-            self._mapped = list_shared_mappings()
+        self._mapped = list_shared_mappings()
         return earlier | self._mapped
 
     def _check(self, path: str) -> set[str]:
@@ -184,9 +175,6 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
     if event not in FILE_EVENTS:
         if event in COMMAND_EVENTS and not getattr(_thread, "is_applying", False):
             _request_listings()
-        elif event == "mmap.__new__":
-            for tracker in _list_trackers():
-                tracker.forget_mappings()
     elif (event != "open" or args[2] & WRITING_FLAGS) and not getattr(_thread, "is_applying", False):
         for operation, file in decode_event(event, args):
             _note_operation(operation, file)

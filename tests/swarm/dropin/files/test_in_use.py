@@ -1,6 +1,7 @@
 """Files that this machine's processes hold, and other changes that must not be applied silently."""
 
 import contextlib
+import ctypes
 import fcntl
 import mmap
 import os
@@ -128,6 +129,27 @@ def test_a_mapping_that_replaces_another_of_the_same_size_is_noticed(path, tmp_p
             memory[:] = content
             tracker.request_listing()  # as after a pause
             assert str(path) in tracker.find_changes(map_key, ())
+
+
+def test_a_mapping_that_compiled_code_has_replaced_is_noticed(path, tmp_path):
+    libc = ctypes.CDLL(None)
+    libc.mmap.restype = ctypes.c_void_p
+    libc.mmap.argtypes = [ctypes.c_void_p, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long]
+    tracker = Tracker(build_layout([str(path.parent)]))
+    other = tmp_path / "other"
+    other.write_text("old")
+    for mapped in (other, path):
+        with mapped.open("r+b") as file:
+            address = libc.mmap(None, 3, mmap.PROT_READ | mmap.PROT_WRITE, mmap.MAP_SHARED, file.fileno(), 0)
+        try:
+            for content in (b"one", b"two"):
+                ctypes.memmove(address, content, 3)
+                tracker.request_listing()  # as after a pause
+                changes = tracker.find_changes(None, ())
+        finally:
+            libc.munmap(ctypes.c_void_p(address), ctypes.c_size_t(3))
+
+    assert str(path) in changes
 
 
 def test_resuming_compares_the_content_of_a_file_that_was_mapped(path):
