@@ -14,6 +14,7 @@ from sqlalchemy import text
 
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.money.reader import MoneyReader
 from swarm.model import Status
 from swarm.wire.tasks import DEFAULT_EXPIRY_S
 
@@ -118,17 +119,18 @@ def _check_tasks(snapshot: Snapshot, reader: LedgerReader) -> None:
 
 def _check_sections(snapshot: Snapshot, reader: LedgerReader) -> None:
     at, payer = snapshot.sections["at"], snapshot.sections["sender"]["address"]
+    money = MoneyReader(reader)
     now = {
         "pauses": reader.pauses(),
         "quarantines": reader.quarantines(now=at),
-        "acts": reader.acts(),
-        "allowances": [reader.allowance(owner) for owner in ("alice", "bob")],
-        "sender": reader.sender(payer),
-        "intents": reader.intents(payer),
-        "channels": reader.channels(payer),
+        "acts": reader.operations(),
+        "allowances": [money.allowance(owner) for owner in ("alice", "bob")],
+        "sender": money.sender(payer),
+        "intents": money.intents(payer),
+        "channels": money.channels(payer),
     }
     if "transactions" in snapshot.sections:  # recorded since format 4
-        backlog = reader.book(payer, now=at)
+        backlog = money.backlog(payer, now=at)
         now["transactions"] = backlog and backlog.transactions
     for name, actual in now.items():
         assert without_new_fields(to_json(actual), snapshot.sections[name]) == snapshot.sections[name], name

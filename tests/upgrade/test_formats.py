@@ -24,6 +24,7 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import IntentKind, TxState
+from rendezvous.money.reader import MoneyReader
 from tests.upgrade import store_crawls as recorded
 from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields
@@ -250,7 +251,7 @@ def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
     engine = open_engine(ledger)
     migrate(engine)
 
-    backlog = LedgerReader(engine).book(payer, now=0)
+    backlog = MoneyReader(LedgerReader(engine)).backlog(payer, now=0)
 
     engine.dispose()
     assert backlog is not None
