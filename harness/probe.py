@@ -7,8 +7,7 @@ import signal
 import sys
 import time
 
-#: The module's present name, and its name in release 0.5.0.
-COUNTS = ("swarm.dropin.counts", "swarm.dropin.lanes.counts")
+COUNTS = "swarm.dropin.counts"
 DIRECTORY = os.path.dirname(__file__)
 POLL_S = 0.02
 COMMAND = " ".join(sys.orig_argv)
@@ -20,7 +19,8 @@ def read_setting(name: str) -> int:
 
 
 def find_counts():
-    return next((sys.modules[name] for name in COUNTS if hasattr(sys.modules.get(name), "WORK")), None)
+    module = sys.modules.get(COUNTS)
+    return module if hasattr(module, "WORK") else None
 
 
 def count_calls() -> tuple[int, int]:

@@ -7,14 +7,10 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from swarm._compat.importer import find_moved_modules
-
 __version__ = "0.7.0"
 
 #: Without ``/proc``, this is the earliest record of the variables that the program has inherited.
 _VARIABLES = dict(os.environ)
-
-find_moved_modules()
 
 if TYPE_CHECKING:
     from swarm.content.serialization.files import File

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from swarm._compat import resume_keys
 from swarm.api.results import describe_rendering
 from swarm.client import Client, Result
 from swarm.crawler.extract.fields import check_dependencies
+from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission, normalize_start_urls, submission_of
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows

@@ -9,9 +9,9 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.faults import is_scope
-from swarm._compat.stored_text import split_traceback
 from swarm.errors import SwarmError
 from swarm.model import JobId
+from swarm.stored_text import split_traceback
 from swarm.wire.workers import CALL_RETRIED, FUNCTION_FAILS, Stall, to_line
 
 __all__: list[str] = []

@@ -10,8 +10,8 @@ from rendezvous.ledger.crawler.frontier.pages import name_equivalents, read_fina
 from rendezvous.ledger.crawler.operations import SINCE
 from rendezvous.ledger.models.ops import Follow
 from rendezvous.ledger.reader import LedgerReader
-from swarm._compat.stored_text import SAME_PAGE_DETAIL, SAME_TEXT_DETAIL
 from swarm.model import JobId, TaskId
+from swarm.stored_text import SAME_PAGE_DETAIL, SAME_TEXT_DETAIL
 from swarm.wire import LAST
 
 __all__: list[str] = []

@@ -25,7 +25,6 @@ from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
-from swarm._compat.stored_text import read_rate_limit
 from swarm.content.task_names import is_call_task
 from swarm.crawler.jobs.crawls import format_command, submission_of
 from swarm.crawler.links.skips import explain
@@ -33,6 +32,7 @@ from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
 from swarm.formatting.forecast import Forecast
 from swarm.jobs.remedies import format_remedy
 from swarm.model import Refusal, RefusalCode
+from swarm.stored_text import read_rate_limit
 from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
 
 PAGE_SIZE: Final = 25

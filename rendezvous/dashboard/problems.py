@@ -13,7 +13,7 @@ from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.ledger.readers.hosts import DeadLetters
 from rendezvous.policy.pauses import Pause, Scope
-from swarm._compat.stored_text import read_alert_job
+from swarm.stored_text import read_alert_job
 from swarm.wire.workers import DUPLICATE_IDENTITY, FUNCTION_FAILS
 
 

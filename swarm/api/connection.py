@@ -10,13 +10,13 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from swarm._compat.stored_text import names_unknown_field, requires_urls
 from swarm.api.failover import Failover
 from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
 from swarm.api.parts import transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode
 from swarm.net.backoff import backoff
+from swarm.stored_text import names_unknown_field, requires_urls
 from swarm.wire import decode
 
 #: HTTP statuses with which an older root responds to an endpoint that it does not have.

@@ -12,11 +12,11 @@ from collections.abc import Iterator
 import attrs
 from msgspec.structs import replace
 
-from swarm._compat.stored_text import read_baseline_url
 from swarm.api.results import Result
 from swarm.content.manifest import Change
 from swarm.model import Status
 from swarm.storage.scratch import DiskSet, ScratchDatabase
+from swarm.stored_text import read_baseline_url
 
 __all__: list[str] = []
 

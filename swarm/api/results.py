@@ -10,7 +10,6 @@ from typing import Any, Final
 import attrs
 import orjson
 
-from swarm._compat.stored_text import read_original_task
 from swarm.api.call_records import convert_record
 from swarm.api.downloads import name_file
 from swarm.content.calls import RESULT_KEY, is_call
@@ -20,6 +19,7 @@ from swarm.content.serialization.records import is_binary
 from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
 from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, Status, TaskId
+from swarm.stored_text import read_original_task
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
 __all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]

@@ -9,11 +9,11 @@ from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from swarm._compat.stored_text import split_traceback
 from swarm.content.task_names import name_any_task
 from swarm.errors import SwarmError
 from swarm.formatting.terminal import escape_line, fit
 from swarm.model import Reason, Status
+from swarm.stored_text import split_traceback
 
 if TYPE_CHECKING:
     from swarm.client import Client

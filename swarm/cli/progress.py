@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from swarm._compat.stored_text import read_rate_limit, remove_variable_words
 from swarm.cli.first_error import FirstError
 from swarm.cli.output import counts_text, show_live
 from swarm.cli.stalls import open_notices
@@ -21,6 +20,7 @@ from swarm.formatting.forecast import Forecast, Sample
 from swarm.formatting.terminal import escape_line, unwrap
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
 from swarm.net.interruption import ThreadGroup
+from swarm.stored_text import read_rate_limit, remove_variable_words
 from swarm.wire.workers import AWAITING_FUNDING
 
 if TYPE_CHECKING:

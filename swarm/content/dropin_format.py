@@ -2,7 +2,7 @@
 
 A worker resolves these names in its own release, and they are part of the fingerprints with which a run is resumed.
 They must therefore stay the same when the code moves. To move a function that is listed here, keep its name and its
-``pin``, and add an alias for the old location to ``swarm/_compat/aliases.py``.
+``pin``, and update the module that ``FUNCTIONS`` names.
 
 The format also includes the parameters of these functions, the keys of the settings that ``begin`` gets, and the steps
 of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with tasks and journals of version 0.4.0.

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from swarm._compat.stored_text import FRAME_SEPARATOR, TRACEBACK_SEPARATOR
+from swarm.stored_text import FRAME_SEPARATOR, TRACEBACK_SEPARATOR
 
 __all__: list[str] = []
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import structlog
 
-from swarm._compat.importer import MOVED
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
 
@@ -86,8 +85,7 @@ def load_executors(
     by_kind = {kind: EntryPoint(kind, target, GROUP) for kind, target in BUILT_IN.items()}
     for plugin in entry_points(group=GROUP) if plugins is None else plugins:
         if plugin.name in BUILT_IN:
-            module, _, name = plugin.value.partition(":")  # an earlier installation has the old module paths
-            if f"{MOVED.get(module, module)}:{name}" != BUILT_IN[plugin.name]:
+            if plugin.value != BUILT_IN[plugin.name]:
                 log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="the kind is built in")
         elif not _KIND.fullmatch(plugin.name):
             why = f"invalid kind name: it must match {_KIND.pattern}"

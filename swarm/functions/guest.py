@@ -13,12 +13,13 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Executor
+from importlib import import_module
 from importlib.machinery import ModuleSpec
 from pathlib import Path, PurePath
+from types import ModuleType
 from typing import Any, Final, NoReturn
 
 import swarm
-from swarm._compat.importer import MovedLoader
 from swarm.content.layout import PREFIX_VARIABLE, SOCKET_FILE, Layout, read_layout
 from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
@@ -62,7 +63,13 @@ class _StandardPools:
     """An import hook that gives the standard pools in place of the drop-ins, so that they stay on this worker."""
 
     def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        return ModuleSpec(name, MovedLoader(_STANDARD_MODULES[name])) if name in _STANDARD_MODULES else None  # type: ignore[arg-type]
+        return ModuleSpec(name, self) if name in _STANDARD_MODULES else None  # type: ignore[arg-type]
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(_STANDARD_MODULES[module.__name__])
 
 
 def get_view() -> View | None:

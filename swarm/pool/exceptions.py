@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import attrs
 
-from swarm._compat.stored_text import split_exception
 from swarm.api.results import Result
 from swarm.content.call_reports import Raised, Report
 from swarm.content.serialization.codec import Codec
@@ -25,6 +24,7 @@ from swarm.formatting.terminal import escape_line
 from swarm.formatting.uncaught import escape_when_uncaught
 from swarm.functions.exceptions import create_exception, list_imported_classes, list_slots
 from swarm.model import Reason
+from swarm.stored_text import split_exception
 
 __all__: list[str] = []
 

@@ -15,10 +15,10 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
-from swarm._compat.stored_text import PROXY_FAILURE, names_proxy
 from swarm.content.login import ANONYMOUS
 from swarm.model import MAX_TIMESTAMP
 from swarm.protocol.signing import peer_id_from_seed, sign, verify
+from swarm.stored_text import PROXY_FAILURE, names_proxy
 from swarm.wire import (
     REQUEST_DIGEST_KEY,
     Count,

@@ -19,12 +19,12 @@ from typing import Final
 import anyio.lowlevel
 import attrs
 
-from swarm._compat.stored_text import PROXY_FAILURE
 from swarm.content.manifest import SECRET_HEADERS, ContentRef
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.net.proxy import Proxy
+from swarm.stored_text import PROXY_FAILURE
 from swarm.urls.canonical import DEFAULT_PORTS, canonical, join_url, keep_spelling
 from swarm.urls.canonical import origin_of as origin_of  # noqa: PLC0414 -- it was released here
 from swarm.web.capture import HostUnreachable, TaskFailed

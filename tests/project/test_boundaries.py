@@ -1,8 +1,7 @@
-"""The boundaries between packages, and the limits on what new modules export."""
+"""The boundaries between packages."""
 
 from __future__ import annotations
 
-import ast
 import re
 import shutil
 import subprocess
@@ -11,10 +10,7 @@ from pathlib import Path
 
 import pytest
 
-import rendezvous  # noqa: F401 - it installs the root's aliases
-from scripts.dev.api_snapshot import PACKAGES, PROJECT
-from swarm._compat.importer import MOVED
-from tests.upgrade.test_api import RELEASES, read_snapshot
+from harness.checkout import PACKAGES, PROJECT
 
 #: Importer → imported module, in both directions and on both sides.
 PLANTED_IMPORTS = {
@@ -48,30 +44,6 @@ def test_imports_across_the_crawler_boundary_break_a_contract(tmp_path):
         assert f"{contract} BROKEN" in report
         for importer, imported in imports.items():
             assert f"{importer} -> {imported}" in report
-
-
-def read_exports(file):
-    for node in ast.parse(file.read_text()).body:
-        if isinstance(node, ast.Assign | ast.AnnAssign) and ast.unparse(node).startswith("__all__"):
-            return ast.literal_eval(node.value)
-    return None
-
-
-@pytest.mark.slow
-def test_new_modules_export_only_documented_names():
-    entries = {entry for release in RELEASES for entry in read_snapshot(release, "python") if ":" not in entry}
-    released = {MOVED.get(module, module) for module in entries}
-    documented = re.findall(r"^### (\S+)", (PROJECT / "docs/reference/python.md").read_text(), re.MULTILINE)
-
-    undocumented = {}
-    for file in (file for package in PACKAGES for file in (PROJECT / package).rglob("*.py")):
-        module = ".".join(file.relative_to(PROJECT).with_suffix("").parts).removesuffix(".__init__")
-        if module not in released and ".migrations." not in module:
-            exports = read_exports(file)
-            if exports is None or any(f"{module}.{name}" not in documented for name in exports):
-                undocumented[module] = exports
-
-    assert undocumented == {}, "give each new module `__all__: list[str] = []`"
 
 
 def test_the_harness_imports_neither_tests_nor_scripts():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from scripts.dev.api_snapshot import PROJECT
+from harness.checkout import PROJECT
 
 #: The files of each mechanism below ``swarm/dropin``, and the limit on their lines. Never raise a limit.
 FROZEN = {

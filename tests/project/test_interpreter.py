@@ -2,7 +2,7 @@
 
 import re
 
-from scripts.dev.api_snapshot import PACKAGES, PROJECT
+from harness.checkout import PACKAGES, PROJECT
 
 FORBIDDEN = re.compile(r"from_address|getrefcount|importlib\._bootstrap|import _bootstrap")
 

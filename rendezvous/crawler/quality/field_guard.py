@@ -45,7 +45,6 @@ from rendezvous.policy.crawler.fields import Drop, url_pattern
 from rendezvous.policy.pauses import Scope
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
-from swarm._compat.stored_text import read_missing_fields
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest
 from swarm.content.steps import selectors_of
@@ -53,6 +52,7 @@ from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Reason
+from swarm.stored_text import read_missing_fields
 from swarm.wire import FieldWarning
 
 __all__ = ["DROPPED", "GUARD", "FieldGuard"]

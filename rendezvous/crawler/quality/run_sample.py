@@ -18,7 +18,6 @@ from rendezvous.policy.crawler.repairs import apply_repairs
 from rendezvous.policy.crawler.runs import LOGIN_REJECTED, Page, Run
 from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
-from swarm._compat.stored_text import read_any_status
 from swarm.content.login import (
     ANONYMOUS,
     LOGIN_FAILED,
@@ -37,6 +36,7 @@ from swarm.crawler.links.patterns import FEW_PAGES
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.jobs.option_types import Affects
 from swarm.model import DUPLICATE, GONE
+from swarm.stored_text import read_any_status
 from swarm.wire import REQUEST_DIGEST_KEY, SelectorRepair
 
 __all__: list[str] = []

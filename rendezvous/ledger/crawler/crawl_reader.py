@@ -12,8 +12,8 @@ import orjson
 from rendezvous.ledger.crawler.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.tasks.submit import dedupe_digest
-from swarm._compat.stored_text import read_original_task
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status, TaskId
+from swarm.stored_text import read_original_task
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 

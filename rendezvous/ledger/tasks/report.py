@@ -57,7 +57,6 @@ from rendezvous.ledger.tasks.spot_checks import (
 from rendezvous.ledger.tasks.unreachable import record_completed_page, requeue_failed_page
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from rendezvous.policy.slow_hosts import SLOW_S
-from swarm._compat.stored_text import MOVED_DETAIL
 from swarm.content.calls import RESULT_KEY
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
@@ -73,6 +72,7 @@ from swarm.model import (
     TaskId,
     Transition,
 )
+from swarm.stored_text import MOVED_DETAIL
 from swarm.web.capture import NO_ROUTE
 from swarm.wire.codec import fit_report
 

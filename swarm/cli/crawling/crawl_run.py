@@ -7,7 +7,6 @@ from typing import Any
 
 import click
 
-from swarm._compat import resume_keys
 from swarm.cli.base import EXIT_FIELD_DROPPED, EXIT_INTERRUPTED, is_logged_in, print_error, print_warning
 from swarm.cli.crawling.crawl_output import write_crawl
 from swarm.cli.crawling.examples import apply_auto, apply_examples
@@ -18,6 +17,7 @@ from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.results.fields import announce_held_rows
+from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part

@@ -11,12 +11,12 @@ from pathlib import Path
 import attrs
 import click
 
-from swarm._compat import resume_keys
 from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, print_warning
 from swarm.cli.local import open_swarm
 from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.output import failure_text
 from swarm.client import Client
+from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part

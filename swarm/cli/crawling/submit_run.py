@@ -12,8 +12,6 @@ from typing import Any, Final
 
 import click
 
-from swarm._compat import resume_keys
-from swarm._compat.stored_text import names_unknown_field
 from swarm.cli.base import EXIT_INTERRUPTED, is_logged_in, print_warning
 from swarm.cli.jobs.watch import watch_job
 from swarm.cli.local import open_swarm
@@ -24,6 +22,7 @@ from swarm.cli.options.sources import STDIN, InputOptions, Urls, is_file, open_u
 from swarm.cli.output import print_json
 from swarm.cli.results.export import write_job
 from swarm.client import Receipt
+from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_submission, build_template
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import Part
@@ -38,6 +37,7 @@ from swarm.formatting.terminal import unwrap
 from swarm.jobs.locks import state_directory
 from swarm.jobs.runner import Run, open_run
 from swarm.storage.outfile import clean_up_on_signals
+from swarm.stored_text import names_unknown_field
 from swarm.urls.canonical import host_of
 from swarm.wire import MAX_META_BYTES, RequestOptions, Submission, encode
 

@@ -13,7 +13,6 @@ from urllib.parse import unquote
 import click
 import msgspec
 
-from swarm._compat.stored_text import split_traceback, states_delay
 from swarm.cli.base import Command, as_json, connect, expect_job, explain_not_found, print_notice
 from swarm.cli.jobs import calls
 from swarm.cli.output import age, broken_text, counts_text, format_size, format_time, print_json, print_json_lines
@@ -32,6 +31,7 @@ from swarm.formatting.terminal import fit
 from swarm.jobs.code_workers import explain_empty_job
 from swarm.jobs.report import JobReport
 from swarm.model import TERMINAL, RefusalCode, Status
+from swarm.stored_text import split_traceback, states_delay
 from swarm.wire import EventView, JobView, TaskView
 from swarm.wire.summaries import CallSummary
 

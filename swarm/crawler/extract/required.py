@@ -6,7 +6,7 @@ import re
 from collections.abc import Container, Iterable
 from typing import Final
 
-from swarm._compat.stored_text import MISSING_FIELDS
+from swarm.stored_text import MISSING_FIELDS
 
 __all__ = ["describe_missing"]
 

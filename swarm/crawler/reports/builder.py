@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 from msgspec.structs import replace
 
-from swarm._compat.stored_text import read_error_reasons
 from swarm.api.joins import ERROR
 from swarm.api.results import WARNING, describe_rendering
 from swarm.content.losses import FIELD_LOSSES, LossCode
@@ -36,6 +35,7 @@ from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
+from swarm.stored_text import read_error_reasons
 from swarm.wire import LOGIN_LABEL, RECHECK_KEY
 
 if TYPE_CHECKING:

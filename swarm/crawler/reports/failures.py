@@ -8,7 +8,6 @@ from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarm._compat.stored_text import is_unresolved_host, read_returned_status
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.reports.navigation import Navigation
@@ -18,6 +17,7 @@ from swarm.jobs.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
+from swarm.stored_text import is_unresolved_host, read_returned_status
 from swarm.wire import JobView
 
 __all__: list[str] = []

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from swarm._compat.stored_text import is_permanent_redirect
 from swarm.api.results import find_original, list_pages
 from swarm.content.login import is_login_url
 from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, sibling_pattern
 from swarm.crawler.reports import catalog
 from swarm.storage.scratch import ScratchDatabase
+from swarm.stored_text import is_permanent_redirect
 
 if TYPE_CHECKING:
     from swarm.api.results import Result

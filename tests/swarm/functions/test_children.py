@@ -12,7 +12,6 @@ import pytest
 import trio
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm._compat.stored_text import split_exception
 from swarm.content.call_reports import decode_report
 from swarm.content.call_values import InputFile, to_json
 from swarm.content.calls import Call, name_kind
@@ -27,6 +26,7 @@ from swarm.functions.launchers import launch_own
 from swarm.functions.process import ChildProcess
 from swarm.functions.resources import THREAD_VARIABLES, Reservations
 from swarm.functions.watch import Limits
+from swarm.stored_text import split_exception
 from swarm.wire.workers import NO_RESOURCES, Resources
 from tests.process_state import Baseline, list_processes
 from tests.swarm.worker.test_parts import grant

@@ -15,7 +15,6 @@ import msgspec
 import pytest
 import trio
 
-from swarm._compat.stored_text import split_traceback
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.executors.base import Execution
@@ -26,6 +25,7 @@ from swarm.executors.registry import GROUP, load_executors
 from swarm.executors.tracebacks import describe_exception
 from swarm.protocol.identity import open_identity
 from swarm.storage.blocks import BlockStore
+from swarm.stored_text import split_traceback
 from swarm.wire import RequestOptions
 from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor

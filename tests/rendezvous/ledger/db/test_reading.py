@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import importlib
 from collections.abc import Iterator
 
 import psycopg
 import pytest
 
 from harness.ledger import World
-from rendezvous._compat.legacy import json_keys
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.reading import ReadingDatabase
 from rendezvous.money.ops import AdoptVoucher, ClaimSender
@@ -32,12 +30,6 @@ def test_parameters_and_columns_are_named(reading: ReadingDatabase) -> None:
     assert (row.next, row.share, row.who) == (7, "100 %", None)
     assert reading.rows("SELECT status FROM status_counts WHERE tasks = :n", n=-1) == []
     assert reading.row("SELECT status FROM status_counts WHERE tasks = :n", n=-1) is None
-
-
-@pytest.mark.parametrize("wanted", [[], ["a"], ["it's", 'a "b"', "back\\slash", "ü", "a", "a"], [1, 2**62]])
-def test_json_keys_still_encodes_lists(reading: ReadingDatabase, wanted: list[object]) -> None:
-    rows = reading.rows("SELECT key FROM json_each(:wanted)", wanted=json_keys(wanted))
-    assert {row.key for row in rows} == set(map(str, wanted))
 
 
 @pytest.mark.parametrize(("value", "column_type"), [('it\'s "ü" \\, {}', "TEXT"), ("NULL", "TEXT"), (2**62, "BIGINT")])
@@ -63,22 +55,6 @@ def test_terminated_session_is_replaced(postgres_database: str) -> None:
         operator.execute("SELECT pg_terminate_backend(%s, 10000)", [first])
     assert reading.row("SELECT pg_backend_pid() AS pid").pid != first
     engine.dispose()
-
-
-@pytest.mark.parametrize(
-    ("module", "name", "current_name"),
-    [
-        ("queries", "LedgerReader", "LedgerReader"),
-        ("queries", "KeyRow", "KeyRow"),
-        ("channel_queries", "VoucherPage", "VoucherPage"),
-        ("audit_queries", "Walked", "TransactionStatus"),
-    ],
-)
-def test_moved_names_can_be_imported_from_old_modules(module: str, name: str, current_name: str) -> None:
-    moved = getattr(importlib.import_module(f"rendezvous.ledger.{module}"), name)
-    assert moved.__name__ == current_name
-    with pytest.raises(ModuleNotFoundError):
-        importlib.import_module("rendezvous.ledger.never_was")
 
 
 def test_payment_queries_accept_a_caller_connection(database: str) -> None:

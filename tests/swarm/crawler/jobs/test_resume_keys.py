@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from swarm._compat import resume_keys
-from swarm._compat.resume_keys import rules_key
+from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import compute_key
+from swarm.crawler.jobs.resume_keys import rules_key
 from swarm.wire import CrawlRules, RequestOptions, encode
 
 START = ("https://shop.example/",)

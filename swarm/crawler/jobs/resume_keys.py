@@ -1,4 +1,4 @@
-"""The resume keys of earlier releases, each of which built its own. Never change what these functions hash."""
+"""The keys under which earlier releases stored interrupted jobs. Never change what these functions hash."""
 
 from __future__ import annotations
 
