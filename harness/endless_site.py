@@ -8,7 +8,8 @@ from collections.abc import Sequence
 from uuid_utils import uuid7
 
 from harness.ledger import facts, new_task
-from rendezvous.ledger.crawler.operations import KIND, key_of
+from rendezvous.ledger.crawler.frontier.deduplication import key_of
+from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, ProcessPoll, Submit
 from swarm.content.cid import raw_cid

@@ -16,7 +16,7 @@ from sqlalchemy.engine import Engine
 from harness.empty_ledger import write_empty_ledger
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     Cancel,
     DoneItem,
@@ -35,6 +35,7 @@ from rendezvous.ledger.models.ops import (
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.rate_limit import FOREVER
 from swarm.model import TaskId
 from swarm.wire import Requires, TaskView

@@ -28,7 +28,7 @@ from libp2p.utils.varint import encode_varint_prefixed
 from multiaddr import Multiaddr
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.peer.node import PeerConfig
+from swarm.peer.config import PeerConfig
 from swarm.peer.patches.host import build_host, hang_up
 from swarm.peer.patches.pubsub import MESH_PROTOCOL, HardenedGossipSub, HardenedPubsub, build_pubsub
 from swarm.wire import Announcement

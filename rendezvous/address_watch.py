@@ -13,8 +13,6 @@ from rendezvous.api.sockets import create_site
 from rendezvous.settings import RootSettings
 from swarm.net.interfaces import OwnAddresses, list_unique_local_addresses
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: A check takes a few system calls.

@@ -15,8 +15,6 @@ from swarm.errors import (
 )
 from swarm.model import Refusal, RefusalCode
 
-__all__: list[str] = []
-
 #: Default ``Retry-After`` when a dependency is down.
 RETRY_AFTER_OUTAGE_S: Final = 2.0
 #: Longer, because a full store needs an operator or the next garbage collection.

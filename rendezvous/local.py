@@ -32,8 +32,6 @@ from swarm.process.lazy import lazy_instance
 from swarm.protocol.membership import JobRequest, JoinResponse, Program
 from swarm.web.agent import trusted_cas, user_agent
 
-__all__: list[str] = []
-
 #: After this time, a root that nobody uses is killed instead of stopping gracefully.
 STOP_TIMEOUT_S: Final = 15
 

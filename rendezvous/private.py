@@ -26,8 +26,6 @@ from swarm.process.retention import note_working_copy
 if TYPE_CHECKING:
     from rendezvous.private_root import HostsApi
 
-__all__: list[str] = []
-
 #: After this time, a hub whose program has ended is killed.
 _STOP_TIMEOUT_S: Final = 20
 _DISK_HINT: Final = "It needs a disk with free space. To choose one, set XDG_STATE_HOME."

@@ -21,8 +21,6 @@ from swarm.wire import encode
 if TYPE_CHECKING:
     from swarm.dropin.hosts.file_server import FileServer
 
-__all__: list[str] = []
-
 
 class FileRoutes:
     """The handlers. ``is_added`` returns whether a request has come over the link of an added host."""

@@ -42,8 +42,6 @@ from swarm.process.private_directories import INPUTS
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import JoinLink, format_join_link
 
-__all__: list[str] = []
-
 #: Beside those for workers alone, a worker needs these routes.
 _COMMON_PATHS: Final = ("/settings", "/v1/enrolments", "/v1/uploads/{id}")
 #: With these, a worker could make the root contact an address of its choice.

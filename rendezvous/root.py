@@ -49,12 +49,12 @@ from rendezvous.recovery.watch import follow_recoveries
 from rendezvous.schedules.deliveries import Deliverer
 from rendezvous.schedules.runner import Scheduler
 from rendezvous.settings import RootSettings
-from rendezvous.store import RootStore
 from rendezvous.store.collect import collect_from
 from rendezvous.store.configured import open_configured_store
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.kubo import KuboStore
 from rendezvous.store.lost import LostBlocks
+from rendezvous.store.port import RootStore
 from rendezvous.store.s3 import S3Store
 from rendezvous.store.when_full import free_when_full
 from rendezvous.wiring import (
@@ -86,7 +86,8 @@ if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.view import OutboxRules
     from rendezvous.intake import Intake
     from rendezvous.peer.announce import Announcer
-    from rendezvous.peer.thread import Advertised, PeerThread
+    from rendezvous.peer.thread import PeerThread
+    from swarm.peer.config import Advertised
 
 log = structlog.get_logger()
 
@@ -552,7 +553,8 @@ def _peer_port(settings: RootSettings, directory: RootDirectory) -> int | None:
 
 
 def _create_peer(settings: RootSettings, directory: RootDirectory, charter: RootIdentity) -> PeerThread:
-    from rendezvous.peer.thread import PeerConfig, PeerThread
+    from rendezvous.peer.thread import PeerThread
+    from swarm.peer.config import PeerConfig
 
     listen = settings.p2p_listen or list_peer_addresses(settings, directory.swarm.p2p_port or 0)
     config = PeerConfig(
@@ -572,7 +574,7 @@ def _create_peer(settings: RootSettings, directory: RootDirectory, charter: Root
 
 def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advertised | None:
     """Describe the root for mDNS. Return None if it has ``--tls-cert`` but no public URL to match it."""
-    from rendezvous.peer.thread import Advertised
+    from swarm.peer.config import Advertised
 
     lacks_public_url = settings.lacks_public_url
     if lacks_public_url and settings.tls_cert is not None:

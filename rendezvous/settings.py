@@ -14,11 +14,12 @@ import attrs
 
 from rendezvous.policy.alarms import AlarmRules
 from rendezvous.policy.budget import NEWCOMER_BUDGET
-from rendezvous.policy.hours import Hours, parse_hours
+from rendezvous.policy.hours import parse_hours
 from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
 from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import ConfigurationError
+from swarm.formatting.hours import Hours
 from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bind
 from swarm.process.settings import (
     amount_wei,
@@ -110,7 +111,7 @@ def _name(value: str) -> str:
 
 
 def _address(value: str) -> str:
-    from swarm.protocol.signing import is_address
+    from swarm.eth.abi import is_address
 
     if not is_address(value.strip()):
         raise ValueError("an Ethereum address with an EIP-55 checksum")

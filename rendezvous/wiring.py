@@ -16,7 +16,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from rendezvous.alerts import Alert, Alerts
+from rendezvous.alerts.board import Alert, Alerts
 from rendezvous.alerts.watch import CLUSTER_WIDE_ALERTS, LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE, AlertMonitor
 from rendezvous.alerts.webhook import Webhook, read_secret
 from rendezvous.api.bootstrap import RootIdentity, SettingsPublisher
@@ -47,17 +47,17 @@ from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutKey
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
 from rendezvous.policy.alarms import AlarmRules
-from rendezvous.policy.eligibility import Requirements, check_capabilities
+from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_capabilities
 from rendezvous.robots import MAX_WAIT_S
 from rendezvous.robots.outages import Outages
 from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
-from rendezvous.store import Inline, RootStore
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.port import Inline, RootStore
 from swarm.errors import SwarmError
 from swarm.model import CRAWL_KIND, Role
 from swarm.process.lazy import lazy_instance

@@ -19,8 +19,6 @@ from typing import Final
 from swarm.process.disks import open_local_directory, supports_sqlite
 from swarm.process.locks import locate_local_lock, try_lock, try_lock_path
 
-__all__: list[str] = []
-
 _SAVE_INTERVAL_S: Final = 5.0
 #: The pause after saving is at least this multiple of the time that it took.
 _PAUSE_FACTOR: Final = 20

@@ -60,7 +60,7 @@ from swarm.wire.tasks import TasksCancelled
 if TYPE_CHECKING:
     import httpx
 
-__all__ = ["MAX_CONTENT_BYTES", "Client", "Page", "Receipt", "Result"]
+__all__ = ["Client", "Page", "Receipt", "Result"]
 
 #: Long enough for a root to restart and recover, which takes a few seconds.
 PATIENCE_S: Final = 60.0

@@ -16,24 +16,23 @@ from swarm.api.results import describe_rendering
 from swarm.client import Client, Result
 from swarm.crawler.extract.fields import check_dependencies
 from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission, normalize_start_urls, submission_of
+from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission, submission_of
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows
 from swarm.crawler.jobs.keywords import split_keywords
-from swarm.crawler.jobs.options import OPTIONS, Part, options_of
+from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.catalog import UNREADABLE
 from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 from swarm.errors import MalformedInput
+from swarm.jobs.option_types import Part
 from swarm.jobs.runner import list_job_options, open_run
 from swarm.model import DISCARDED, Reason
 from swarm.web.own_request import read_options
 from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions, Submission
 from swarm.wire.base import EXPOSURE_WARNING
-
-__all__ = ["acrawl", "crawl", "normalize_start_urls", "start_crawl", "submission_of"]
 
 _log = logging.getLogger(__name__)
 

@@ -31,28 +31,6 @@ are reserved for errors, and expose their details as attributes::
 
 from __future__ import annotations
 
-__all__ = [
-    "ApiError",
-    "ApiUnreachable",
-    "BlockNotFound",
-    "ClosedError",
-    "ConfigurationError",
-    "ContentMismatch",
-    "DirectoryLocked",
-    "IpfsUnreachable",
-    "LedgerUnavailable",
-    "MalformedInput",
-    "PeerError",
-    "QueueClosed",
-    "QueueUnreachable",
-    "RpcError",
-    "RpcUnreachable",
-    "StoreFull",
-    "SwarmError",
-    "UnreachableError",
-    "UntrustedSettings",
-]
-
 
 class SwarmError(Exception):
     """The base class of the project's exceptions.

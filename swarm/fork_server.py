@@ -27,8 +27,6 @@ from swarm.process.fast_import import configure_process, import_lean
 from swarm.process.platform import exit_with_parent, set_process_name
 from swarm.protocol.identity import ETH_FILE, open_identity, read_address
 
-__all__: list[str] = []
-
 
 class ForkedWorker:
     """The application's handle on a worker. Closing ``server_ends`` closes the ``descriptors`` for the server."""

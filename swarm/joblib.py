@@ -13,6 +13,4 @@ from joblib import register_parallel_backend
 
 from swarm.dropin.joblib_backend import SwarmBackend
 
-__all__: list[str] = []
-
 register_parallel_backend("swarm", SwarmBackend)

@@ -44,8 +44,6 @@ from swarm.web.agent import trusted_cas
 from swarm.wire import JobView, NewTask
 from swarm.wire.base import EXPOSURE_WARNING
 
-__all__ = ["LocalClient", "LocalSettings", "local_swarm_exists", "open_local"]
-
 START_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765

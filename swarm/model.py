@@ -12,31 +12,6 @@ from typing import Any, Final
 
 import attrs
 
-__all__ = [
-    "AGENT",
-    "FATAL_REFUSALS",
-    "RETRYABLE_REASONS",
-    "TERMINAL",
-    "TRANSITIONS",
-    "Actor",
-    "Address",
-    "Cid",
-    "JobId",
-    "Reason",
-    "Refusal",
-    "RefusalCode",
-    "Role",
-    "Status",
-    "TaskId",
-    "Transition",
-    "TransitionRule",
-    "Via",
-    "Wei",
-    "is_retryable",
-    "sources",
-    "targets",
-]
-
 TaskId = str  #: UUIDv7, lower-case text
 JobId = str  #: UUIDv7, lower-case text
 Address = str  #: EIP-55 checksummed Ethereum address

@@ -10,8 +10,6 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-__all__: list[str] = []
-
 #: The start of a failure message that goes on to name the proxy's address.
 PROXY_FAILURE: Final = "cannot reach the proxy"
 #: The end of the detail of a duplicate whose URL redirects permanently.

@@ -35,8 +35,6 @@ from swarm.protocol.poll import (
 )
 from swarm.wire import ErrorBody, Settings, SwarmSettings, TaskBody
 
-__all__ = ["MemoryApi", "MemoryIpfs", "MemoryTask"]
-
 
 @attrs.define(kw_only=True)
 class MemoryTask:

@@ -8,6 +8,7 @@ import random
 from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from harness.ledger import World
 from rendezvous.chain.keys import LocalSigner
+from rendezvous.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_digest
@@ -41,7 +42,7 @@ class Holders:
 
     def check(self, worker: str) -> None:
         """Assert that a worker's earnings are covered, and are paid in full exactly once."""
-        row, channel = self._world.reader.channel(self._root.address, worker), self._channel_of(worker)
+        row, channel = MoneyReader(self._world.reader).channel(self._root.address, worker), self._channel_of(worker)
         if row is None:
             assert channel == (0, 0)
             return
@@ -66,7 +67,7 @@ class Holders:
 
     def _fetch_voucher(self, worker: str) -> None:
         """Obtain the voucher that the root would send in a poll response."""
-        page = self._world.reader.vouchers_since(self._root.address, worker, since_wei=0)
+        page = MoneyReader(self._world.reader).vouchers_since(self._root.address, worker, since_wei=0)
         signed = self._vouchers.get(worker, [])
         if page is None or (signed and signed[-1][0].cumulative_wei >= page.cumulative_wei):
             return

@@ -25,6 +25,7 @@ from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ClaimSender, Intent, IntentState, Sender
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import raw_cid
 from swarm.eth import calldata
 from swarm.eth.vouchers import Channel, chain_task_id
@@ -161,7 +162,7 @@ class PayWorld(World):
         return view
 
     def intents(self) -> list[Intent]:
-        return self.reader.intents(self.signer.address)
+        return MoneyReader(self.reader).intents(self.signer.address)
 
     async def chain_task(self, task: TaskId, generation: int = 1) -> ChainTask:
         data = calldata.task_call(self.signer.address, chain_task_id(task, generation))
@@ -216,7 +217,7 @@ async def assert_reconciled(world: PayWorld, *, all_settled: bool = True) -> Non
     report = await auditor.audit()
     assert report.differences == []
     intents = world.intents()
-    channels = world.reader.channels(world.signer.address)
+    channels = MoneyReader(world.reader).channels(world.signer.address)
     locked = [await world.channel(row.payee) for row in channels]
     contract_wei = await world.ether(world.contract)
     assert contract_wei == report.open_wei + report.balance_wei + sum(row.locked_wei for row in locked)

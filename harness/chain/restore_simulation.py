@@ -40,6 +40,7 @@ from rendezvous.ledger.recovery import AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.rollback import CheckMark, CheckVoucher
 from rendezvous.ledger.tasks.spot_checks import FUNDS_SPENT
 from rendezvous.money.ops import AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.report import KEY_SHARED, ReleaseUnknown, Report, ResumePaidWork
 from rendezvous.money.tally import Tally
 from rendezvous.money.totals import read_costs, read_totals
@@ -340,7 +341,7 @@ class RestoreSimulation(Simulation):
         return min(super().limit_reorg(depth), self.chain.head.number - self.final_block)
 
     def read_report(self) -> Report | None:
-        return self.world.reader.recovery_report(now=self.world.now)
+        return MoneyReader(self.world.reader).recovery_report(now=self.world.now)
 
     async def do_resume(self) -> None:
         report = self.read_report()
@@ -355,15 +356,15 @@ class RestoreSimulation(Simulation):
 
     async def do_resume_signing(self) -> None:
         """Do what ``swarm-root wallet resume`` does."""
-        if self.world.reader.sender(ROOT).stopped is None:
+        if MoneyReader(self.world.reader).sender(ROOT).stopped is None:
             return
         with contextlib.suppress(RpcError, RpcUnreachable):
             await NonceChecker(WorldLedger(self.world), self.chain, ROOT).check(force=True)
-            if self.world.reader.sender(ROOT).stopped == KEY_SHARED:
+            if MoneyReader(self.world.reader).sender(ROOT).stopped == KEY_SHARED:
                 self.world.apply(ResumeSender(address=ROOT, next_nonce=0))
 
     async def do_pay_out(self) -> None:
-        for row in self.world.reader.channels(ROOT):
+        for row in MoneyReader(self.world.reader).channels(ROOT):
             if row.due_wei:
                 self.world.apply(payout_of(row))
 
@@ -414,14 +415,14 @@ class RestoreSimulation(Simulation):
         return any(count for status, count in self.world.reader.counts().items() if status not in TERMINAL)
 
     async def is_finished(self, report: Report | None) -> bool:
-        channels = self.world.reader.channels(ROOT)
+        channels = MoneyReader(self.world.reader).channels(ROOT)
         final = await self.on_chain().final()
         return (
             self.is_idle()
             and not (report and (report.needs_decision or report.unexamined.count or not report.is_chain_read))
             and not self.has_live_tasks()
             and all(row.settled_wei == row.owed_wei and (row.seen_number or 0) <= final for row in channels)
-            and self.chain.nonce(ROOT) == self.world.reader.sender(ROOT).next_nonce
+            and self.chain.nonce(ROOT) == MoneyReader(self.world.reader).sender(ROOT).next_nonce
         )
 
     async def check(self) -> None:
@@ -474,7 +475,7 @@ class RestoreSimulation(Simulation):
         for cost in costs.values():
             assert cost.paid == cost.rewards <= (cost.on_chain or 0), cost
         charged_wei = sum(wei for job, wei in paid_wei.items() if self.jobs[job].owner == "owner")
-        assert self.world.reader.allowance("owner").spent_wei == charged_wei
+        assert MoneyReader(self.world.reader).allowance("owner").spent_wei == charged_wei
 
     def check_marks(self) -> None:
         for task, status, paid, key in self.world.rows(TASKS):
@@ -487,7 +488,7 @@ class RestoreSimulation(Simulation):
         audit, report = await self.auditor.audit(), self.read_report()
         assert audit.differences == []
         listed_wei = 0 if report is None else sum(report.unknown_escrow.values())
-        locked_wei = sum(row.locked_wei for row in self.world.reader.channels(ROOT))
+        locked_wei = sum(row.locked_wei for row in MoneyReader(self.world.reader).channels(ROOT))
         assert self.chain.ether(CONTRACT) - sum(map(self.chain.balance, {ROOT, *(w.payee for w in self.team)})) == (
             listed_wei + locked_wei
         )

@@ -51,6 +51,7 @@ from rendezvous.money.ops import (
     Sender,
     Signed,
 )
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.tally import Sums, Tally
 from rendezvous.money.totals import read_totals
 from swarm.content.cid import raw_cid
@@ -277,7 +278,7 @@ class Simulation:
 
     def limit_reorg(self, depth: int) -> int:
         """Keep the anchor, because a chain without it counts as another chain and stops payments."""
-        row = self.world.reader.sender(ROOT)
+        row = MoneyReader(self.world.reader).sender(ROOT)
         return depth if row is None else min(depth, self.chain.head.number - row.anchor_number)
 
     async def do_drop(self) -> None:
@@ -447,8 +448,8 @@ class Simulation:
             self.follower = None
             await self.follow()
             final = await Finality(self.rules).fetch_final(self.chain)
-            caught_up = all((each.seen_number or 0) <= final for each in self.world.reader.channels(ROOT))
-            row = self.world.reader.sender(ROOT)
+            caught_up = all((each.seen_number or 0) <= final for each in MoneyReader(self.world.reader).channels(ROOT))
+            row = MoneyReader(self.world.reader).sender(ROOT)
             if row is not None and row.stopped is not None:
                 assert self.foreign or self.rules.foreign_nonce_grace_s == 0, row.stopped
                 nonce = self.chain.nonce(ROOT)
@@ -473,7 +474,7 @@ class Simulation:
         )
 
     def intents(self) -> list[Intent]:
-        return self.world.reader.intents(ROOT)
+        return MoneyReader(self.world.reader).intents(ROOT)
 
     # ── invariants ────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -555,7 +556,7 @@ class Simulation:
         )
         sums = self.check_totals()
         for worker in self.workers:
-            in_vouchers = self.world.reader.channel(ROOT, worker.address)
+            in_vouchers = MoneyReader(self.world.reader).channel(ROOT, worker.address)
             earned_wei = sums.get("paid_wei", worker.address) + sums.get("pending_wei", worker.address)
             assert earned_wei == owed[worker.address] + (in_vouchers.owed_wei if in_vouchers else 0)
             received_wei = chain.ether(worker.address) + chain.balance(worker.address)

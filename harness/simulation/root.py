@@ -27,8 +27,9 @@ from rendezvous.api.http.envelope import error_body
 from rendezvous.api.metrics import Metrics
 from rendezvous.errors import refusal_of
 from rendezvous.fleet.registry import RESERVED_S, Fleet
+from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
-from rendezvous.ledger.ledger import STALL_S, TICK_S, LedgerClock
+from rendezvous.ledger.ledger import STALL_S, TICK_S
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, NoteElsewhere, Op, Probe, Rearm, SaveWorkerStatus, Sweep
 from rendezvous.ledger.reader import LedgerReader

@@ -2,7 +2,3 @@
 
 It may import the ledger and ``money``, but no crawler code.
 """
-
-from rendezvous.alerts.board import Alert, Alerts
-
-__all__ = ["Alert", "Alerts"]

@@ -10,9 +10,7 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from rendezvous.alerts import Alert
-
-__all__: list[str] = []
+from rendezvous.alerts.board import Alert
 
 #: Slack splits a longer message, and Discord rejects one.
 SLACK_MAX_CHARS: Final = 4_000

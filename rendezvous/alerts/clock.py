@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.ledger.cluster.timekeeper import Jump, JumpKind
 from swarm.formatting.durations import age
-
-__all__: list[str] = []
 
 CLOCK_JUMPED: Final = "clock_jumped"
 #: How long the alert lasts.

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.clock import check_clock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent

@@ -25,7 +25,7 @@ import attrs
 import msgspec
 import structlog
 
-from rendezvous.alerts import Alert
+from rendezvous.alerts.board import Alert
 from rendezvous.alerts.chat import build_chat_fields
 from rendezvous.http_client import open_session
 from swarm.errors import ConfigurationError

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Callable, Coroutine, Hashable
 from typing import Any, Final, Generic, TypeVar
 
-__all__ = ["AsyncCache"]
-
 T = TypeVar("T")
 
 

@@ -10,8 +10,6 @@ from typing import Final
 import structlog
 from aiohttp import web
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The soft limit that a root sets itself, as its systemd unit does.

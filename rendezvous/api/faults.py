@@ -14,8 +14,6 @@ from swarm.model import JobId
 from swarm.stored_text import split_traceback
 from swarm.wire.workers import CALL_RETRIED, FUNCTION_FAILS, Stall, to_line
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 

@@ -12,8 +12,6 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.api.worker.ipfs_rpc import Authenticate, Identity, ReadBlock, add_ipfs_routes
 from swarm.model import Cid, Refusal, Role
 
-__all__: list[str] = []
-
 
 def serve_ipfs_rpc(
     app: web.Application, server: ApiServer, *, may_upload: Authenticate, identity: Identity = lambda: None

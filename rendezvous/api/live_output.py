@@ -11,8 +11,6 @@ from cachetools import LRUCache, TTLCache
 from swarm.content.transcripts import LiveOutput, Piece
 from swarm.model import JobId, TaskId
 
-__all__: list[str] = []
-
 MAX_JOBS: Final = 128
 MAX_TAILS: Final = 2_000
 MAX_JOB_BYTES: Final = 512 * 1024

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from swarm.wire import TaskView
     from swarm.wire.payments import EarningsView, JobCost
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 #: Totals are reused for long enough that updating them takes at most this share of a core, or for ``MAX_AGE_S``.

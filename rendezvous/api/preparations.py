@@ -9,8 +9,6 @@ from swarm.model import JobId
 from swarm.wire import MAX_INT
 from swarm.wire.preparations import INSTALLING, PreparationView
 
-__all__: list[str] = []
-
 
 def find_preparation(worker: Worker, job: JobId) -> PreparationView | None:
     """Return a worker's installation for a job, or else the sum of its downloads."""

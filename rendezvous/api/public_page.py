@@ -10,8 +10,6 @@ from rendezvous.api.public_summary import RECENT_DAYS, ContributorView, DailyTas
 from rendezvous.api.spec.docs_page import page
 from swarm.formatting.durations import format_run_time, format_time
 
-__all__: list[str] = []
-
 _COLUMNS: Final = ("Workers", "Tasks", f"Last {RECENT_DAYS} days", "Time")
 
 

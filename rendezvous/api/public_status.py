@@ -17,8 +17,6 @@ from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.signing import JoinLink, format_join_link
 
-__all__: list[str] = []
-
 _HEADERS: Final = {"Cache-Control": f"public, max-age={PUBLIC_STATUS_TTL_S:.0f}"}
 _NOT_PUBLIC: Final = Refusal(RefusalCode.NOT_FOUND, "this root was started without --public-status")
 

@@ -12,8 +12,6 @@ from rendezvous.ledger.state.job_queues import DAY_S
 from swarm.model import Status
 from swarm.wire import Response
 
-__all__: list[str] = []
-
 RECENT_DAYS: Final = 30
 MAX_NAMES: Final = 100
 

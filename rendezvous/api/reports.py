@@ -14,7 +14,7 @@ from rendezvous.api.stored_results import load_files, read_results
 from rendezvous.crawler.quality.field_guard import FieldGuard
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.api.results import Result
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, ReportBuilder
 from swarm.crawler.reports.catalog import UNINSPECTED, UNREADABLE
@@ -24,8 +24,6 @@ from swarm.crawler.reports.status import report_status
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.wire import JobView, encode
-
-__all__: list[str] = []
 
 #: A lost block may be recovered from a worker.
 UNREADABLE_TTL_S: Final = 60.0

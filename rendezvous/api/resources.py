@@ -12,7 +12,7 @@ import attrs
 import structlog
 from aiohttp import web
 
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import AlertMonitor
 from rendezvous.alerts.webhook import Webhook
 from rendezvous.api.bootstrap import SettingsPublisher
@@ -39,9 +39,9 @@ from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.outputs import AllowedOutput
-from rendezvous.store import RootStore
 from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.space import SpaceGuard
 from swarm.eth.gas import GasPrice
 from swarm.jobs.report import JobReport

@@ -17,8 +17,6 @@ from swarm.model import Refusal, RefusalCode, Status
 from swarm.wire import JobView
 from swarm.wire.workers import AWAITING_FUNDING, DUPLICATE_IDENTITY, Stall, to_line
 
-__all__: list[str] = []
-
 #: The alert code.
 WORKER_STALLED: Final = RefusalCode.WORKER_STALLED.value
 #: A job's status lists this many stalled workers. Workers that stall together usually share a cause.

@@ -10,15 +10,13 @@ from typing import Final
 
 from rendezvous.api.http.envelope import copy_as
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from rendezvous.store.port import RootStore
 from swarm.api.joins import Joiner
 from swarm.api.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import TERMINAL, Cid, JobId, Status
 from swarm.wire import ResultView
-
-__all__: list[str] = []
 
 #: Results read per batch.
 BATCH_SIZE: Final = 25

@@ -14,8 +14,6 @@ from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.readers.activity import Finished
 from swarm.model import Status
 
-__all__: list[str] = []
-
 #: The number of intervals that are kept of each length.
 STEPS: Final = 60
 #: The lengths of the intervals. They cover five minutes, an hour and a day.

@@ -15,8 +15,6 @@ from swarm.errors import ConfigurationError
 from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.protocol.identity import write_private
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 

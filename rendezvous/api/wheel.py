@@ -21,8 +21,6 @@ import attrs
 import rendezvous
 import swarm
 
-__all__: list[str] = []
-
 #: The wheel is public, so it must not include other files that were saved in a checkout, such as keys or results.
 _PATTERNS: Final = (
     "**/*.py",

@@ -36,8 +36,6 @@ from rendezvous.money.ops import Backlog, Hold, Intent, IntentKind, Limit, Limit
 from swarm.eth.gas import COMPLETE_BASE_GAS, COMPLETE_GAS, GasPrice, estimate_single_transactions
 from swarm.model import Wei
 
-__all__: list[str] = []
-
 #: More than the contract can hold.
 _UNLIMITED_WEI: Final = 2**96
 #: A node's estimate, from which the gas limit follows, can exceed the gas that a call uses.

@@ -19,8 +19,6 @@ from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.money.ops import Backlog, Intent, TxState
 from swarm.model import Wei
 
-__all__: list[str] = []
-
 #: Enough for the largest batch at 3 gwei per gas.
 DEFAULT_TRANSACTION_WEI: Final = 5 * 10**16
 DEFAULT_DAILY_WEI: Final = 10**17

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__: list[str] = []
-
 HARDHAT_CHAIN_ID: Final = 31337
 
 

@@ -23,8 +23,6 @@ from swarm.eth.json_rpc import is_execution_error
 from swarm.eth.vouchers import Channel
 from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 _NO_OP: Final = Composed((), b"")
 
 

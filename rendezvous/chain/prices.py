@@ -20,8 +20,6 @@ from swarm.eth.gas import CREATE_GAS, GasPrice
 from swarm.eth.json_rpc import is_execution_error, is_rate_limited, is_unknown_method
 from swarm.model import Wei
 
-__all__: list[str] = []
-
 #: The OP Stack's ``GasPriceOracle`` and Arbitrum's ``NodeInterface``.
 OP_ORACLE: Final = "0x420000000000000000000000000000000000000F"
 ARBITRUM_ORACLE: Final = "0x00000000000000000000000000000000000000C8"

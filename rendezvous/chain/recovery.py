@@ -13,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.chain.channels import ChannelFollower
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ContractEvent
@@ -31,8 +31,6 @@ from swarm.content.cid import Codec, format_cid
 from swarm.errors import LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.model import Address
 from swarm.net.backoff import backoff_delay
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

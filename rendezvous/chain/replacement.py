@@ -18,8 +18,6 @@ from swarm.errors import RpcError
 from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
 from swarm.model import Wei
 
-__all__: list[str] = []
-
 #: The highest tip, as a multiple of the highest that the node has suggested or required for the transaction.
 MAX_TIP_MULTIPLE: Final = 3
 #: The same for a transaction that could be mined as it is.

@@ -13,18 +13,16 @@ from typing import TYPE_CHECKING
 import click
 
 from rendezvous.commands.base import apply, find_data_directory, options, print_text
-from rendezvous.commands.help import Command
 from rendezvous.commands.ledger import existing_ledger
 from swarm.errors import LedgerUnavailable
 from swarm.formatting.terminal import unwrap
+from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
 
     from rendezvous.recovery.backup import Batches
     from rendezvous.settings import RootSettings
-
-__all__ = ["COMMANDS"]
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
 

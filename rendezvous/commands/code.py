@@ -17,8 +17,6 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 _why_option = click.option("--why", default="", metavar="TEXT", help="Reason, shown in the audit log.")
 
 

@@ -30,8 +30,6 @@ from swarm.eth.chain_reader import ChainReader
 from swarm.model import Wei
 from swarm.protocol.identity import write_private
 
-__all__: list[str] = []
-
 TEST_FUNDS_WEI: Final = 100 * 10**18
 _UNCHANGED: Final = "nothing was changed"
 

@@ -9,8 +9,6 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 
 @click.group(cls=Group)
 def credit() -> None:

@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from rendezvous.ledger.models.base import WorkerRef
     from rendezvous.root import Ready
 
-__all__: list[str] = []
-
 NAME_WAIT_S: Final = 5.0
 REFRESH_INTERVAL_S: Final = 0.5
 #: A running worker replaces a broken connection within this time.

@@ -9,8 +9,6 @@ import click
 
 from swarm.process.command_line import Command, HelpSections, SectionedGroup
 
-__all__ = ["COMMAND_SECTIONS", "OPTION_SECTIONS", "Command", "Group", "Sections"]
-
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Setup and maintenance": ("run", "init", "backup", "restore", "recovery", "upgrade", "migrate", "gc"),
     "Access control": ("invite", "trust", "keys", "code", "credit", "revoke", "admit"),

@@ -14,8 +14,6 @@ from rendezvous.settings import RootSettings
 from swarm.process.settings import declared
 from swarm.protocol.identity import write_private
 
-__all__: list[str] = []
-
 #: Read by ``swarm.doctor.directory``.
 LAST_START_FILE: Final = "last-start.txt"
 

@@ -24,11 +24,12 @@ from rendezvous.commands.base import (
     read_ledger,
     read_money,
 )
-from rendezvous.commands.help import Command, Group
+from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import parse_wei, show_wei
 from swarm.model import Address, Wei
+from swarm.process.command_line import Command
 
 
 @click.group(cls=Group)
@@ -213,7 +214,7 @@ def withdraw(settings: RootSettings, amount: str, to: str) -> None:
     Rewards for unfinished tasks are reserved and cannot be withdrawn. The running root sends the transaction.
     """
     from rendezvous.money.ops import AddIntent, IntentKind
-    from swarm.protocol.signing import is_address
+    from swarm.eth.abi import is_address
 
     amount_wei = _parse_positive_wei(amount)
     if not is_address(to):

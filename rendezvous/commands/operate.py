@@ -20,13 +20,13 @@ import click
 import orjson
 
 from rendezvous.commands.base import duration_of, find_data_directory, options, print_text
-from rendezvous.commands.help import Command
 from rendezvous.settings import RootSettings
 from swarm.api.address import add_key_id, is_same_root, normalize_root_url, parse_api_key
 from swarm.api.references import match_job, match_task
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address
+from swarm.process.command_line import Command
 from swarm.urls.canonical import is_this_machine
 
 if TYPE_CHECKING:

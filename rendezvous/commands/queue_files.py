@@ -15,8 +15,6 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, JobId, Status
 
-__all__: list[str] = []
-
 _CHUNK_BYTES: Final = 64 * 1024
 
 

@@ -26,8 +26,6 @@ if TYPE_CHECKING:
     from rendezvous.money.recovery.report import Report
     from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 _WIDTH: Final = 79
 #: Addresses per list. ``--json`` has them all.
 _MAX_LISTED: Final = 10

@@ -12,8 +12,6 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.formatting.durations import age
 
-__all__: list[str] = []
-
 
 @click.group(cls=Group)
 def trust() -> None:

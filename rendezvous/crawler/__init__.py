@@ -2,5 +2,3 @@
 
 It may import the ledger, ``store``, ``robots`` and ``alerts``, but not ``api``, ``chain``, ``fleet`` or ``money``.
 """
-
-__all__: list[str] = []

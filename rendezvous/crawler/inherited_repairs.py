@@ -16,8 +16,6 @@ from rendezvous.policy.crawler.repairs import apply_repairs
 from swarm.crawler.extract.fields import labels_of
 from swarm.wire import MAX_REQUIRED_LABELS, SelectorRepair, encode
 
-__all__: list[str] = []
-
 
 async def inherit_repairs(op: Submit, *, ledger: Ledger, review: Review | None) -> Submit:
     """Replace the selectors that the previous run with ``--on-drop repair`` had to replace."""

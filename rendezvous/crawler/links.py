@@ -15,7 +15,7 @@ from rendezvous.ledger.crawler.frontier.pages import is_canonical
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.manifest import ContentRef
 from swarm.content.outlinks import Outlinks

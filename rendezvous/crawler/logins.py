@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from swarm.crawler.access.login import Session
     from swarm.crawler.extract.login_page import LoginPage
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 

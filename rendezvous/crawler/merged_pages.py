@@ -7,14 +7,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from rendezvous.ledger.crawler.frontier.pages import name_equivalents, read_final_url
-from rendezvous.ledger.crawler.operations import SINCE
+from rendezvous.ledger.crawler.frontier.queue import SINCE
 from rendezvous.ledger.models.ops import Follow
 from rendezvous.ledger.reader import LedgerReader
 from swarm.model import JobId, TaskId
 from swarm.stored_text import SAME_PAGE_DETAIL, SAME_TEXT_DETAIL
 from swarm.wire import LAST
-
-__all__: list[str] = []
 
 
 class ComparedPage(NamedTuple):

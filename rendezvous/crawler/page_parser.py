@@ -25,8 +25,6 @@ from swarm.crawler.parsing.parser_client import (
 if TYPE_CHECKING:
     from swarm.crawler.extract.analyses import Pages
 
-__all__ = ["PageParser", "ParserBusy"]
-
 #: Limits the parser to 3% of a core that another process keeps busy.
 NICENESS: Final = 15
 #: How long a page may wait for the parser before its worker is told to retry.

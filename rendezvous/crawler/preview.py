@@ -23,8 +23,6 @@ import orjson
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import canonical
 
-__all__ = ["Preview", "Previews"]
-
 MAX_CONCURRENT_PREVIEWS: Final = 2
 TIMEOUT_S: Final = 60.0
 #: Size limit for each of the subprocess's output streams.

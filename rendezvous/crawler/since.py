@@ -14,11 +14,12 @@ import msgspec
 
 from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.crawl_reader import PreviousPageRow
-from rendezvous.ledger.crawler.operations import KIND, MODIFIED, SINCE
+from rendezvous.ledger.crawler.frontier.queue import MODIFIED, SINCE
+from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import Granted, PreparedTask, ReturnTokens
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.verify import read_manifests
 from swarm.content.manifest import Manifest
 from swarm.content.previous import PreviousPage
@@ -28,8 +29,6 @@ from swarm.crawler.jobs.options import list_spec_keys
 from swarm.jobs.option_types import Affects
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules, TaskBody
-
-__all__: list[str] = []
 
 #: A site's ``lastmod`` is trusted once it was right for this many pages.
 MIN_CONFIRMED_PAGES: Final = 10

@@ -17,8 +17,6 @@ from swarm.formatting.forecast import RATE_WINDOW_S, Sample
 from swarm.model import Status
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: The number of intervals between the labels of each axis.
 DIVISIONS: Final = 4
 #: A larger job is drawn from its progress samples, which are coarser but take no scan of its tasks.

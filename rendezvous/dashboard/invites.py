@@ -14,8 +14,6 @@ from rendezvous.dashboard.page import Page, PageRequest
 from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.urls.canonical import is_this_machine
 
-__all__: list[str] = []
-
 #: Larger invites are created with ``swarm-root invite``.
 MAX_INVITE_USES: Final = 1_000
 #: Seconds → label.

@@ -31,8 +31,6 @@ from rendezvous.store.waits import read_capacity
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.sizes import format_bytes
 
-__all__: list[str] = []
-
 #: The most labels that fit around the map on a phone. Larger swarms are grouped by status.
 MAX_MARKERS: Final = 10
 #: On a phone, and on a wider screen.

@@ -7,7 +7,8 @@ from typing import Final
 
 import attrs
 
-from rendezvous.alerts import Alert, watch
+from rendezvous.alerts import watch
+from rendezvous.alerts.board import Alert
 from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence

@@ -6,8 +6,6 @@ from rendezvous.api.requester.search import MAX_MATCHES, TEXT, find_matches
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 
-__all__: list[str] = []
-
 
 async def search(server: ApiServer, request: PageRequest) -> Page:
     """List the jobs, tasks and workers that match a text."""

@@ -25,8 +25,9 @@ from rendezvous.policy.pauses import check_paused, pauses_of
 from rendezvous.policy.rate_limit import check_host
 from swarm.crawler.jobs.crawls import build_rules, build_submission, format_command, normalize_start_urls, read_values
 from swarm.crawler.jobs.definition import JobDefinition, format_value
-from swarm.crawler.jobs.options import Kind, Option, Part, options_of
+from swarm.crawler.jobs.options import options_of
 from swarm.errors import MalformedInput
+from swarm.jobs.option_types import Kind, Option, Part
 from swarm.model import Refusal, RefusalCode
 from swarm.urls.canonical import host_of
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, JobView, Submission, encode

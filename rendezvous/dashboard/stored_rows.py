@@ -18,15 +18,13 @@ import attrs
 
 from rendezvous.api.stored_results import read_batches, read_results
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.api.results import Result
 from swarm.content.steps import JOIN_KEY
 from swarm.crawler.outputs.formats import FORMATS
 from swarm.crawler.outputs.rows import rows_of
 from swarm.errors import ClosedError, SwarmError
 from swarm.model import JobId, Status, TaskId
-
-__all__ = ["RowCursor", "Rows", "read_rows", "write_rows"]
 
 #: Maximum number of results scanned to fill one page of rows.
 MAX_SCANNED_RESULTS: Final = 500

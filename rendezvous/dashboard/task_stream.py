@@ -11,8 +11,6 @@ from rendezvous.api.operator.workers import id_of
 from rendezvous.ledger.readers.calls import CallAttempt, Outcome
 from swarm.wire.summaries import WorkerCalls
 
-__all__: list[str] = []
-
 MAX_ROWS: Final = 30
 #: A worker's concurrent attempts are drawn in separate lanes. Any further ones overlap.
 MAX_LANES: Final = 8

@@ -26,8 +26,6 @@ from swarm.wire.network import (
     Transports,
 )
 
-__all__: list[str] = []
-
 UNKNOWN: Final = "unknown"
 #: The labels of the ways in which a connection was found. If its two ends disagree, the earlier one is shown.
 METHODS: Final = {BOOTSTRAP: "Bootstrap", MDNS: "mDNS", DHT: "DHT", KNOWN: "Saved address", UNKNOWN: "Not reported"}

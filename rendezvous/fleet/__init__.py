@@ -2,5 +2,3 @@
 
 It may import the ledger and ``policy``, but no crawler code.
 """
-
-__all__: list[str] = []

@@ -11,8 +11,6 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.readers.calls import ActiveCalls
 from swarm.content.calls import KIND_PREFIX
 
-__all__: list[str] = []
-
 
 class Cores(NamedTuple):
     """A worker's cores, and the number of calls that it holds. Older workers do not report their cores."""

@@ -14,8 +14,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 #: The interval at which the other copies poll, to take over if the active one has stopped.
 RETRY_AFTER_S: Final = 15.0
 #: A conflict is over once no other copy has polled for this long.

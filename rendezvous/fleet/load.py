@@ -11,8 +11,6 @@ from typing import Final
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.policy.load import compute_report_after_s, must_postpone_claim
 
-__all__: list[str] = []
-
 #: The period over which grants are counted. It spans several delayed polls of each worker.
 WINDOW_S: Final = 2.0
 #: After a task in another tier than the default, more are expected for this long.

@@ -18,16 +18,14 @@ from rendezvous.fleet import timing
 from rendezvous.fleet.duplicates import Copies
 from rendezvous.fleet.load import LoadMeter
 from rendezvous.fleet.worker import Worker, WorkerState, facts_of
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
 from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.egress import prefix_of
-from rendezvous.policy.eligibility import check_sender
+from rendezvous.policy.eligibility import WorkerFacts, check_sender
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello, Offer, Requires
-
-__all__: list[str] = []
 
 #: A new worker that receives no gossip within this time is unlikely to receive any.
 NEWCOMER_S: Final = 30.0

@@ -7,8 +7,6 @@ from typing import Final
 
 from rendezvous.fleet.worker import Worker
 
-__all__: list[str] = []
-
 #: The measured time for a ``closed`` gossip message to reach workers.
 CLOSED_LAG_S: Final = 0.06
 #: The number of workers with free slots that may claim at once, without spreading their requests.

@@ -7,16 +7,15 @@ from typing import Final, Protocol, TypeVar
 import attrs
 import msgspec
 
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
+from rendezvous.policy.eligibility import WorkerFacts
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
 from swarm.wire.network import Arrivals, Peers, Transports
 from swarm.wire.preparations import INSTALLING, Preparation
 from swarm.wire.workers import UNPAID, Stall
-
-__all__: list[str] = []
 
 T = TypeVar("T")
 

@@ -20,19 +20,6 @@ from swarm.formatting.counts import number_of
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
 from swarm.wire import encode
 
-__all__ = [
-    "admit",
-    "enrol",
-    "put_invite",
-    "put_key",
-    "remove_worker",
-    "revoke",
-    "save_acceptance",
-    "save_signing_key",
-    "save_worker_status",
-    "use_login_link",
-]
-
 #: Stored in ``challenges`` in place of a worker's address for dashboard login links.
 LOGIN: Final = "dashboard"
 

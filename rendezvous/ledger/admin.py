@@ -41,21 +41,6 @@ from rendezvous.policy.pauses import Scope
 from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
 from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
 
-__all__ = [
-    "BATCH",
-    "approve",
-    "cancel",
-    "fail_by_hand",
-    "lift",
-    "pause",
-    "quarantine",
-    "replay",
-    "resume",
-    "revoke_leases",
-    "set_anti_affinity",
-    "unpark",
-]
-
 #: The number of task IDs listed in one audit log entry. Each task's history also records the action.
 MAX_LOGGED_TASKS: Final = 3
 #: Tasks per transaction in an operation on a whole job. A batch occupies the writer for tens of milliseconds.

@@ -22,8 +22,6 @@ from rendezvous.ledger.tasks.failures import fail_if_denied
 from swarm.model import Refusal
 from swarm.wire.tasks import NO_HOST
 
-__all__: list[str] = []
-
 _INSERT: Final = Sql("INSERT INTO code_senders (owner) VALUES (:owner) ON CONFLICT DO NOTHING")
 _DELETE: Final = Sql("DELETE FROM code_senders WHERE owner = :owner")
 _QUEUES: Final = Sql("""

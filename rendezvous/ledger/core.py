@@ -60,8 +60,6 @@ if TYPE_CHECKING:
     from rendezvous.ledger.crawler.frontier.pages import Page
     from rendezvous.ledger.db.engine import LedgerEngine
 
-__all__ = ["Group", "LedgerCore"]
-
 log = structlog.get_logger()
 
 

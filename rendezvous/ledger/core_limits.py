@@ -8,8 +8,6 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
 
-__all__: list[str] = []
-
 _SAVE: Final = Sql("""
     INSERT INTO requesters (owner, turn_s, max_cores) VALUES (:owner, 0, :max_cores)
     ON CONFLICT (owner) DO UPDATE SET max_cores = excluded.max_cores

@@ -16,8 +16,6 @@ from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.wire.credit import CreditView
 
-__all__: list[str] = []
-
 _SET_NAME: Final = Sql("UPDATE workers SET credit_name = :name WHERE n = :n")
 _HIDE: Final = Sql("INSERT INTO hidden_names (name) VALUES (:name) ON CONFLICT DO NOTHING")
 _SHOW: Final = Sql("DELETE FROM hidden_names WHERE name = :name")

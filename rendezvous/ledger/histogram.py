@@ -10,8 +10,6 @@ from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final
 
-__all__ = ["COMMIT_BOUNDS_S", "Histogram"]
-
 #: Buckets for commits and the polls that wait for them, ranging from a cached disk write to a lock wait.
 COMMIT_BOUNDS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 

@@ -64,8 +64,6 @@ if TYPE_CHECKING:
     from rendezvous.ledger.cluster.election import Cluster
     from rendezvous.ledger.db.postgres import OpenConnections
 
-__all__ = ["Ledger", "LedgerClock", "open_ledger"]
-
 log = structlog.get_logger()
 
 #: The limits on operations and changed tasks per group. Larger groups were no faster.

@@ -16,9 +16,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from swarm.formatting.forecast import sample_to_evict
 from swarm.model import JobId
 
-__all__ = ["SampleJobs", "sample"]
-
-
 COUNTS: Final = Sql("""
     SELECT jobs.n, sum(tasks), sum(CASE WHEN status IN ('completed', 'failed', 'cancelled') THEN tasks ELSE 0 END),
         sum(CASE WHEN status = 'failed' THEN tasks ELSE 0 END)

@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rendezvous.ledger.credit import CreditReader
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.jobs.inputs import InputReader
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.calls import CallReader
 from rendezvous.ledger.readers.completions import CompletionReader
@@ -23,22 +23,20 @@ from rendezvous.ledger.readers.replication import ReplicationReader
 from rendezvous.ledger.readers.results import ResultReader
 from rendezvous.ledger.readers.rules import RuleReader
 from rendezvous.ledger.readers.tasks import TaskReader
-from rendezvous.ledger.readers.workers import KeyRow, WorkerReader
+from rendezvous.ledger.readers.workers import WorkerReader
 from rendezvous.ledger.robots import RobotsReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.space import SpaceReader
 from rendezvous.ledger.state.hosts import bucket_of
 from rendezvous.ledger.state.storage_limits import StorageReader
-from rendezvous.ledger.state.transaction import load_money
 from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.pauses import Pause
 from rendezvous.policy.rate_limit import FOREVER, compute_wait_s
 from swarm.model import Refusal, TaskId
 
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
-
-__all__ = ["KeyRow", "LedgerReader"]
 
 
 class LedgerReader(
@@ -66,14 +64,6 @@ class LedgerReader(
     def __init__(self, engine: LedgerEngine, *, settings: LedgerSettings | None = None) -> None:
         super().__init__(engine)
         self._settings = settings or LedgerSettings()
-
-    if not TYPE_CHECKING:  # type-checked code should use ``MoneyReader(reader)``
-
-        def __getattr__(self, name: str) -> Any:
-            """Forward payment queries, which earlier releases defined on this class."""
-            if name.startswith("_"):
-                raise AttributeError(name)
-            return getattr(load_money().MoneyReader(self), name)
 
     def refusals(
         self, task: TaskId, workers: Sequence[tuple[WorkerRef, WorkerFacts]], *, now: float

@@ -31,8 +31,6 @@ from rendezvous.ledger.tasks.reservations import end_lapsed_reservations, reserv
 from swarm.model import Actor, Status
 from swarm.protocol.statements import IOU_TTL_S
 
-__all__: list[str] = []
-
 #: Workers that were active this shortly before the backup are expected to return.
 ACTIVE_S: Final = 3600.0
 #: Workers can reserve tasks for this long after the first has returned. IOUs are honoured at any time.

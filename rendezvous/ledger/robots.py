@@ -11,8 +11,6 @@ from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 
-__all__: list[str] = []
-
 #: Expired rules still show that a site's robots.txt was readable, which matters during an outage.
 RETENTION_S: Final = 7 * 86_400.0
 

@@ -25,8 +25,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.timeline import Mark
 from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 _NEXT_NONCE: Final = Sql("SELECT next_nonce FROM senders WHERE address = :payer")
 _AFTER_CONFLICTS: Final = Sql("""
     SELECT coalesce(max(nonce) + 1, 0) FROM transactions WHERE sender = :payer AND state IN ('foreign', 'abandoned')

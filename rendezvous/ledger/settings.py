@@ -8,16 +8,14 @@ from pathlib import Path
 import attrs
 
 from rendezvous.policy.budget import NEWCOMER_BUDGET
-from rendezvous.policy.hours import Hours
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
 from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.policy.retry import RetryRules
+from swarm.formatting.hours import Hours
 from swarm.model import Address
-
-__all__ = ["LedgerSettings"]
 
 DAY_S = 86_400.0
 

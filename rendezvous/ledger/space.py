@@ -14,8 +14,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.pauses import Scope
 from swarm.model import Address, JobId, TaskId
 
-__all__: list[str] = []
-
 #: The ``who`` of these pauses.
 THE_STORE: Final = "the store"
 

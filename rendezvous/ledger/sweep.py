@@ -25,8 +25,6 @@ from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.content.calls import KIND_PREFIX
 from swarm.model import Actor, Status, Transition
 
-__all__ = ["rearm", "sweep"]
-
 #: The maximum interval between sweeps.
 MAX_SWEEP_INTERVAL_S: Final = 60.0
 #: The period after a restore during which workers may still be looking for the root.

@@ -18,8 +18,6 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.state.rules import OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 
-__all__: list[str] = []
-
 #: A connection also starts a segment at this interval, because it survives a snapshot that includes a machine's memory.
 SEGMENT_S: Final = 60.0
 #: Over two months of constant activity for one root. Marks in older segments cannot be checked.

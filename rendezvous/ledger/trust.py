@@ -18,8 +18,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from swarm.model import Actor, Address
 
-__all__: list[str] = []
-
 #: The length of an invite's ID, which is the start of its hash.
 _ID_BYTES: Final = 4
 

@@ -15,8 +15,6 @@ from rendezvous.money.headroom import ALL_LIMITS, WAITING, Cost, Need, decode_li
 from rendezvous.money.ops import Limit, TaskCosts
 from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 
 def _select_rewards(*, generation: str, payee: str, source: str) -> str:
     """Return a query that counts the rewards of the tasks in ``source``, which ends with a WHERE clause."""

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from rendezvous.ledger.models.rows import TaskRow
     from rendezvous.ledger.state.transaction import Transaction
 
-__all__: list[str] = []
-
 #: Stands for no limit. No job has this many tasks.
 _UNLIMITED: Final = 10**12
 

@@ -14,8 +14,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money.allowances import return_charge
 from swarm.model import Address, Cid, TaskId
 
-__all__: list[str] = []
-
 #: The greatest distance between two generations that can pay for the same result. A task holds back fewer results.
 NEARBY_GENERATIONS: Final = 16
 

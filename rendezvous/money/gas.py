@@ -14,8 +14,6 @@ from swarm.eth.amounts import format_eth
 from swarm.formatting.durations import format_time
 from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 #: Daily limits apply to any period of this length.
 DAY_S: Final = 86_400.0
 #: Gas costs are stored in gwei, rounded up, because wei overflow SQL integers.

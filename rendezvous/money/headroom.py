@@ -30,8 +30,6 @@ from swarm.eth.amounts import format_eth, show_wei
 from swarm.formatting.shell import quote
 from swarm.model import Address, JobId, Wei
 
-__all__: list[str] = []
-
 # The names of the limits.
 FUNDS: Final = "funds"  # the wallet and the escrow balance, for rewards and gas
 WALLET: Final = "wallet"  # the wallet alone, for gas

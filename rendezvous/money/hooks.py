@@ -35,15 +35,12 @@ from rendezvous.money.ops import (
     SeeChannels,
     WriteJournal,
 )
-from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery import events, report
 from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.rows import list_missing, load_payment
 from rendezvous.money.reset import MoveOpenRewards, move_open_rewards
 from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, RefusalCode, Status, TaskId, Wei
 from swarm.wire.workers import AWAITING_FUNDING
-
-__all__ = ["OPERATIONS", "Hooks", "MoneyReader", "task_key"]
 
 #: The handler for each payment operation.
 OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {

@@ -22,8 +22,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money.fundings import task_key
 from swarm.model import Address, Cid, JobId, TaskId
 
-__all__: list[str] = []
-
 _TAG_BYTES: Final = 16
 #: More than the number of results that a task holds back.
 _MAX_CONFIRMED: Final = 6

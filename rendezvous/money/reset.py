@@ -14,8 +14,6 @@ from rendezvous.money.mark_paid import mark_task
 from rendezvous.money.ops import IntentKind
 from swarm.model import Address
 
-__all__: list[str] = []
-
 _OPEN_FUNDINGS: Final = Sql("""
     SELECT key, task, generation FROM intents AS funding
     WHERE slot = 'create' AND task IS NOT NULL AND state IN ('queued', 'signed', 'done') AND NOT EXISTS (

@@ -11,8 +11,6 @@ from rendezvous.money.ops import IntentKind, IntentState
 from swarm.wire.payments import PaymentStep
 from swarm.wire.tasks import TaskView
 
-__all__: list[str] = []
-
 STEPS: Final = {IntentKind.CREATE: "on_chain", IntentKind.COMPLETE: "paid", IntentKind.FAIL: "refunded"}
 _MINED_TX: Final = """
     (SELECT mined_tx FROM transactions AS sent WHERE sent.sender = intents.sender AND sent.nonce = intents.nonce)

@@ -22,8 +22,6 @@ from rendezvous.money.ops import IntentKind
 from rendezvous.money.steps import STEPS
 from swarm.model import Address, Wei
 
-__all__: list[str] = []
-
 #: Unsettled intents are tracked in ranges of this many numbers. A range is skipped while all of them are queued.
 RANGE_SIZE: Final = 1_000
 #: Rows per query while catching up, which then takes a fraction of a second.

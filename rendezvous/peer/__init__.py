@@ -2,5 +2,3 @@
 
 It may import ``fleet`` and the ledger's models. Its ``thread`` module is the root's only user of ``swarm.peer``.
 """
-
-__all__: list[str] = []

@@ -16,8 +16,6 @@ import structlog
 from rendezvous.peer.thread import PeerThread
 from swarm.errors import IpfsUnreachable, StoreFull
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 5.0

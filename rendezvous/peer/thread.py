@@ -20,13 +20,11 @@ import trio
 
 from swarm.errors import ClosedError, ConfigurationError
 from swarm.model import Cid
-from swarm.peer.config import Advertised, PeerConfig
+from swarm.peer.config import PeerConfig
 from swarm.process.logs import quieten_libraries
 
 if TYPE_CHECKING:
     from swarm.peer.node import Peer
-
-__all__ = ["Advertised", "PeerConfig", "PeerThread"]
 
 log = structlog.get_logger()
 

@@ -19,7 +19,7 @@ from rendezvous.policy.claim_limits import check_browser, check_calls, check_cla
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
 from rendezvous.policy.families import CALL, FamilyRules, choose_rules
 from rendezvous.policy.faults import SCOPE_SEPARATOR
-from rendezvous.policy.hours import Hours, check_hours
+from rendezvous.policy.hours import check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
 from rendezvous.policy.quarantine import (
     CLEAN,
@@ -36,6 +36,7 @@ from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
 from swarm.content.calls import CODE_KIND, LOCAL_KIND, accepts_sender
 from swarm.eth.amounts import show_wei
+from swarm.formatting.hours import Hours
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import BINARY_VALUES, Requires

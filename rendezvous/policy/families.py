@@ -26,8 +26,6 @@ from rendezvous.policy.retry import FORGIVEN_LOSSES, retry_delay_s
 from swarm.content.calls import is_call
 from swarm.wire.tasks import MAX_CALL_RUN_S, MAX_RUN_S
 
-__all__: list[str] = []
-
 
 @attrs.frozen(kw_only=True, eq=False)
 class FamilyRules:

@@ -16,8 +16,6 @@ from rendezvous.policy.quarantine import QUARANTINE_S, HostRecord
 from swarm.content.calls import KIND_PREFIX
 from swarm.model import Refusal, RefusalCode
 
-__all__: list[str] = []
-
 #: The number of consecutive failures that make a streak.
 MAX_FAILURES: Final = 5
 #: The same after a false suspicion, so that a job with many bad inputs keeps its workers.

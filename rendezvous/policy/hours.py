@@ -14,8 +14,6 @@ from typing import Final
 from swarm.formatting.hours import Hours, parse_window
 from swarm.model import Refusal, RefusalCode
 
-__all__ = ["Hours", "check_hours", "parse_hours"]
-
 _REGION_HOURS: Final = re.compile(r"(\S{1,64}?)=(\S+,\d\d:\d\d-\d\d:\d\d)")
 
 

@@ -13,8 +13,6 @@ from rendezvous.policy.families import choose_rules
 from swarm.protocol.poll import ClaimLimits, HostTerms
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 #: Workers hold one second of extra tasks, which must also cover the upload and the poll.
 MAX_REPORT_AFTER_S: Final = 0.8
 #: A faster worker batches its results unasked, and polls about this often. One worker therefore never loads a root.

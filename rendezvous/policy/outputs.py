@@ -16,8 +16,6 @@ import attrs
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 #: Stands for the requester's name in an allowed location.
 OWNER: Final = "{owner}"
 #: One component of a path or an S3 key. It cannot be ``..`` or a hidden file.

@@ -20,8 +20,6 @@ from itertools import product
 from math import comb
 from typing import Final, NamedTuple
 
-__all__ = ["Fetch", "Verdict", "forfeits_reward", "has_broken_parser", "invents_pages", "needs_pause"]
-
 #: The test uses this many of the worker's latest fetches, and this many by other workers in the same period.
 MAX_OWN_FETCHES: Final = 200
 MAX_OTHER_FETCHES: Final = 1_000

@@ -9,8 +9,6 @@ from cachetools import LRUCache
 
 from swarm.model import Address, JobId
 
-__all__: list[str] = []
-
 #: A program's rate limit applies to this many of the hosts that it used last.
 MAX_HOSTS: Final = 20_000
 

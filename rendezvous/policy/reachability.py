@@ -17,8 +17,6 @@ from rendezvous.policy.retry import MAX_HANDOVERS
 from swarm.model import Reason
 from swarm.net.backoff import backoff_delay
 
-__all__: list[str] = []
-
 #: A worker is quarantined after this many strikes without a response in between.
 MAX_STRIKES: Final = 5
 #: The same for a site that fails now and then for workers that do reach it, where a short streak can be bad luck.

@@ -6,8 +6,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 #: The grace period's length if all known workers have sent their statements, and otherwise. The minimum is for
 #: workers that joined after the backup.
 MIN_GRACE_S: Final = 10.0

@@ -7,8 +7,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 #: ``synchronous_standby_names`` with a count, such as ``ANY 1 (a, b)``. A plain list of names has a count of 1.
 _COUNTED: Final = re.compile(r"\s*(?:(?:ANY|FIRST)\s+)?(\d+)\s*\((.*)\)\s*", re.IGNORECASE | re.DOTALL)
 _NAME: Final = re.compile(r'"((?:[^"]|"")*)"|([^\s,]+)')

@@ -17,8 +17,6 @@ from swarm.formatting.sizes import format_bytes
 from swarm.model import Refusal, RefusalCode
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
 
-__all__: list[str] = []
-
 #: The time for which the first worker keeps room for a waiting call. Each later one keeps it for twice as long.
 FIRST_HOLD_S: Final = 30.0
 #: A worker that has room to keep asks for calls more often than this.

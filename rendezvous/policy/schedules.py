@@ -18,8 +18,6 @@ import attrs
 from swarm.errors import MalformedInput
 from swarm.protocol.schedules import AfterDowntime, Overlap
 
-__all__ = ["CRON_ALIASES", "Step", "Timing", "due_after", "next_step"]
-
 #: The standard cron shorthands.
 CRON_ALIASES: Final = {
     "@hourly": "0 * * * *",

@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 
 import attrs
 
-__all__: list[str] = []
-
 #: A stay lasts this many times as long as the process's start, which limits the time lost to starts to a tenth.
 STAY_FACTOR: Final = 10.0
 MIN_STAY_S: Final = 2.0

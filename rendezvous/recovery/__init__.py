@@ -2,5 +2,3 @@
 
 It may import ``api``, ``peer`` and the lower layers, but no crawler code.
 """
-
-__all__: list[str] = []

@@ -35,8 +35,6 @@ from swarm.storage.pack_index import PackIndex, batched
 from swarm.storage.pack_store import PackStore
 from swarm.storage.packs import PackDirectory
 
-__all__ = ["back_up_all", "restore_all"]
-
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
 _INCOMPLETE: Final = b""
 #: The file that holds the term and the last event ID of a backup's ledger, as JSON.

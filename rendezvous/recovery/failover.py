@@ -26,8 +26,6 @@ from swarm.wire import encode
 if TYPE_CHECKING:
     from rendezvous.peer.thread import PeerThread
 
-__all__ = ["SUCCESSOR_PATH", "notify_former_root", "publish_root_record"]
-
 log = structlog.get_logger()
 
 SUCCESSOR_PATH: Final = "/v1/successor"

@@ -17,8 +17,6 @@ from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The interval between checks. It doubles while nothing changes, except during the grace period.

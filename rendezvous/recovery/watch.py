@@ -12,8 +12,6 @@ from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.store.s3 import S3Store
 from swarm.errors import SwarmError
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The interval between looks at the ledger's era, which is in memory.

@@ -5,7 +5,5 @@ Within the root, it imports only the ledger.
 
 from typing import Final
 
-__all__ = ["MAX_WAIT_S"]
-
 #: Maximum time that a worker waits for the rules. A slower fetch continues in the background.
 MAX_WAIT_S: Final = 3.0

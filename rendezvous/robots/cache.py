@@ -42,8 +42,6 @@ from swarm.web.signature import RequestSigner
 from swarm.web.transfer import canonical_or_refused, origin_of
 from swarm.wire import RobotsAnswer
 
-__all__: list[str] = []
-
 #: The maximum cache lifetime recommended by RFC 9309 §2.4.
 CACHE_TTL_S: Final = 86_400.0
 #: Short, because the requesting worker holds a lease while it waits.

@@ -14,8 +14,6 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.robots import SaveRobots, StoredRobots
 from swarm.errors import ClosedError, LedgerUnavailable
 
-__all__: list[str] = []
-
 #: Nothing waits for a write, so writes are collected for this long.
 _SAVE_DELAY_S: Final = 0.25
 

@@ -2,5 +2,3 @@
 
 It may import the API server, because a run is submitted like any other job.
 """
-
-__all__: list[str] = []

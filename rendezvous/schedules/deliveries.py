@@ -37,8 +37,6 @@ from swarm.model import Refusal, RefusalCode, Role
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.wire import decode, encode
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 POLL_S: Final = 2.0

@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
 from rendezvous.api.families.base import Review
 from rendezvous.api.requester.schedules import start_run
@@ -24,8 +24,6 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Refusal, RefusalCode
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

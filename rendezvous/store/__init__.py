@@ -11,12 +11,10 @@ from contextlib import asynccontextmanager, closing
 from pathlib import Path
 
 from rendezvous.store.directory import DirectoryStore
-from rendezvous.store.kubo import KuboStore, open_kubo_store
-from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
+from rendezvous.store.kubo import open_kubo_store
+from rendezvous.store.port import Inline, RootStore, nothing_inline
 from swarm.errors import ConfigurationError
 from swarm.storage.blocks import BlockStore
-
-__all__ = ["Content", "DirectoryStore", "Inline", "KuboStore", "RootStore", "open_kubo_store", "open_store"]
 
 
 @asynccontextmanager

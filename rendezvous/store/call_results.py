@@ -13,8 +13,8 @@ import orjson
 
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.policy.families import FamilyRules, choose_rules
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifest
+from rendezvous.store.port import RootStore
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES, Received
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import RESULT_KEY
@@ -25,8 +25,6 @@ from swarm.content.serialization.nans import normalize_nans
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
-
-__all__: list[str] = []
 
 #: This leaves room for the key and the newline around the largest value.
 MAX_RECORD_BYTES: Final = MAX_VALUE_BYTES + 64

@@ -24,14 +24,12 @@ from rendezvous.ledger.jobs.open_jobs import POOL_TIMEOUT_S, CloseAbandonedJobs
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
-from rendezvous.store import RootStore
 from rendezvous.store.collect import collect_from
+from rendezvous.store.port import RootStore
 from rendezvous.store.space import AWAITED_S
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal, TaskId
 from swarm.wire.jobs import MAX_SILENCE_S
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

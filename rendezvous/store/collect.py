@@ -22,17 +22,17 @@ from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
-from rendezvous.store import DirectoryStore, RootStore
 from rendezvous.store.configured import open_configured_store
+from rendezvous.store.directory import DirectoryStore
+from rendezvous.store.port import RootStore
 from swarm.content.cid import is_raw
 from swarm.content.manifest import decode_manifest
 from swarm.content.walk import MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore
+from swarm.storage.blocks import BlockStore
+from swarm.storage.pack_store import ABANDONED_AFTER_S
 from swarm.wire import MAX_MANIFEST_BYTES
-
-__all__ = ["collect", "collect_from", "referenced_roots", "unneeded"]
 
 log = structlog.get_logger()
 

@@ -13,9 +13,9 @@ from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import find_sqlite_file
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
-from rendezvous.store import Inline, RootStore, open_store
+from rendezvous.store import open_store
 from rendezvous.store.kubo_login import read_authorization
-from rendezvous.store.port import nothing_inline
+from rendezvous.store.port import Inline, RootStore, nothing_inline
 from rendezvous.store.s3 import has_blocks, open_s3_store
 from swarm.errors import ConfigurationError
 

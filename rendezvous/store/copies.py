@@ -18,14 +18,12 @@ import structlog
 
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Transition
 from swarm.net.backoff import backoff
 from swarm.protocol.identity import read_private, write_private
-
-__all__ = ["copy_manifests", "wake_on_completion"]
 
 log = structlog.get_logger()
 

@@ -12,9 +12,8 @@ from swarm.content.cid import verify_block
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, BlockStore, Capacity, FileStore
-
-__all__ = ["DirectoryStore"]
+from swarm.storage.blocks import BlockStore, Capacity, FileStore
+from swarm.storage.pack_store import ABANDONED_AFTER_S
 
 #: Smaller frames are mostly pages, which are seldom read at once.
 _MIN_RECENT_BYTES: Final = 128 * 1024

@@ -36,8 +36,6 @@ from swarm.errors import MalformedInput, StoreFull
 from swarm.model import Cid, JobId, Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 
-__all__: list[str] = []
-
 #: Each key encrypts one message, so the nonce can be constant.
 _NONCE: Final = bytes(12)
 #: Checking for blocks in Kubo reads them, so this bounds the time and memory of one check.

@@ -22,11 +22,10 @@ from swarm.content.cid import is_raw, parse_cid, verify_block
 from swarm.content.walk import MissingWalk
 from swarm.errors import ContentMismatch, IpfsUnreachable, PeerError, StoreFull
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity, check_block
+from swarm.storage.blocks import Capacity
 from swarm.storage.kubo_rpc import import_batches, parse_rpc_address
 from swarm.storage.pack_index import batched
-
-__all__ = ["KuboStore", "open_kubo_store"]
+from swarm.storage.pack_store import ABANDONED_AFTER_S, check_block
 
 log = structlog.get_logger()
 

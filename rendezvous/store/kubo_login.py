@@ -10,8 +10,6 @@ from typing import Final
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import read_private
 
-__all__: list[str] = []
-
 _FORMAT_HINT: Final = "write Kubo's AuthSecret on one line: bearer:TOKEN or basic:USER:PASSWORD"
 
 

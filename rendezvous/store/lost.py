@@ -18,8 +18,6 @@ from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
 from swarm.model import Cid
 
-__all__ = ["LostBlocks"]
-
 log = structlog.get_logger()
 
 #: Maximum concurrent searches. Each one holds up an API request.

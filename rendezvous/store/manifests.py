@@ -7,13 +7,11 @@ import contextlib
 from collections.abc import Collection
 from typing import NamedTuple
 
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 from swarm.wire import MAX_MANIFEST_BYTES
-
-__all__: list[str] = []
 
 
 class LoadedManifests(NamedTuple):

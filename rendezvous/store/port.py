@@ -17,10 +17,9 @@ from swarm.content.frames import CompressedBlock, decompress
 from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, Capacity
+from swarm.storage.blocks import Capacity
+from swarm.storage.pack_store import ABANDONED_AFTER_S
 from swarm.storage.packs import PACK_BYTES
-
-__all__ = ["Content", "Inline", "RootStore", "nothing_inline"]
 
 #: A callback that looks up small manifests and records in the ledger.
 Inline = Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]]

@@ -20,8 +20,6 @@ from swarm.model import Cid
 from swarm.process.retention import KEPT_S
 from swarm.storage.blocks import BlockStore
 
-__all__: list[str] = []
-
 
 class TransientBlocks:
     """Blocks in one unbuffered file, which last until it is closed. Several threads may use its methods."""

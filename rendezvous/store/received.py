@@ -10,15 +10,13 @@ from typing import Final
 import attrs
 import structlog
 
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.waits import limit_wait, start_in_background
 from swarm.content.frames import CompressedBlock, declared_size, decompress
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
 from swarm.model import Cid
 from swarm.wire import MAX_SLOTS
-
-__all__: list[str] = []
 
 #: The record of a call is committed with its completion if it has at most this size.
 MAX_INLINE_RECORD_BYTES: Final = 4096

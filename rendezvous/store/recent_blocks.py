@@ -10,8 +10,6 @@ from cachetools import Cache
 from swarm.content.cid import LEAF_BYTES
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 MAX_RECENT_BYTES: Final = 32 * LEAF_BYTES
 RECENT_S: Final = 10.0
 

@@ -25,8 +25,9 @@ from rendezvous.store.directory import PackedStore
 from rendezvous.store.port import Inline, nothing_inline
 from swarm.errors import ConfigurationError
 from swarm.model import Cid
-from swarm.storage.blocks import ABANDONED_AFTER_S, COPY_BLOCKS, BlockStore, FileStore
+from swarm.storage.blocks import COPY_BLOCKS, BlockStore, FileStore
 from swarm.storage.pack_index import Database, PackIndex, batched
+from swarm.storage.pack_store import ABANDONED_AFTER_S
 
 log = structlog.get_logger()
 

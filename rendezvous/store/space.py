@@ -28,8 +28,6 @@ from swarm.model import Address, JobId, Refusal, RefusalCode, TaskId
 from swarm.storage.blocks import Capacity
 from swarm.wire.jobs import Reservation
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The store is nearly full below this much free space. The largest job then pauses, and its running tasks can finish.

@@ -13,8 +13,8 @@ from rendezvous.errors import refusal_of
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, SignedCompletion
-from rendezvous.store import Content, RootStore
 from rendezvous.store.call_results import find_record, find_rules, verify_records
+from rendezvous.store.port import Content, RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.login import is_moved

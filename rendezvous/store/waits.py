@@ -17,8 +17,6 @@ from rendezvous.store.port import RootStore
 from swarm.errors import IpfsUnreachable
 from swarm.storage.blocks import Capacity
 
-__all__: list[str] = []
-
 _Key = TypeVar("_Key", bound=Hashable)
 _Item = TypeVar("_Item")
 _Outcome = TypeVar("_Outcome")

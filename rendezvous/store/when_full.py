@@ -15,10 +15,8 @@ from typing import Final
 
 import structlog
 
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
-
-__all__ = ["free_when_full"]
 
 log = structlog.get_logger()
 

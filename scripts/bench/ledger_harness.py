@@ -13,9 +13,10 @@ import uuid_utils
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, PreparedTask, ProcessPoll, Submit
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.policy.eligibility import WorkerFacts
 from swarm.wire import Requires
 
 NOTHING = Requires()

@@ -72,8 +72,7 @@ def _roots(module: ast.Module) -> Iterator[ast.AST]:
 
 def _roots_of(statement: ast.stmt) -> Iterator[ast.AST]:
     if isinstance(statement, ast.Assign | ast.AnnAssign):
-        target = ast.unparse(statement.targets[0] if isinstance(statement, ast.Assign) else statement.target)
-        if statement.value is not None and target != "__all__":
+        if statement.value is not None:
             yield statement.value
     elif isinstance(statement, ast.FunctionDef):
         yield from statement.args.defaults

@@ -10,8 +10,6 @@ from urllib.parse import SplitResult, urlsplit
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.urls.canonical import canonical, is_same, with_scheme
 
-__all__ = ["normalize_root_url", "parse_api_key"]
-
 
 def normalize_root_url(text: str) -> str:
     """Return a root's URL in canonical form: HTTP or HTTPS, a host, an optional path and no trailing slash.

@@ -12,8 +12,6 @@ from swarm.model import JobId
 from swarm.protocol.archives import NO_TASKS, ArchivePage, describe_task, extend_digest, summarize_job
 from swarm.wire import JobView, ResultView, TaskView, encode
 
-__all__: list[str] = []
-
 
 def list_archive(connection: Connection, job: JobId) -> Iterator[ArchivePage]:
     """Yield the pages of a finished job's task list. An older root gives an unsigned summary."""

@@ -11,8 +11,6 @@ from swarm.content.serialization.records import to_json_record
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 
 def convert_record(record: bytes, attachments: Sequence[ContentRef]) -> tuple[dict[str, Any], dict[str, Cid]]:
     """Return a binary record as JSON, and the CID of each returned file by the relative path at which it is saved.

@@ -12,13 +12,11 @@ from typing import Final
 import httpx
 import trio
 
-from swarm.api.http import decode_data, parse_error_response, parse_proxy_error, unreachable
+from swarm.api.http import parse_error_response, parse_proxy_error, unreachable
 from swarm.errors import ApiUnreachable
 from swarm.net.error_text import is_untrusted
 from swarm.net.proxy import find_proxy
 from swarm.wire import MAX_POLL_BYTES
-
-__all__ = ["REQUEST_TIMEOUT_S", "call", "decode_data"]
 
 REQUEST_TIMEOUT_S: Final = 10.0
 MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES

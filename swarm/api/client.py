@@ -58,8 +58,6 @@ from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchRes
 from swarm.wire.jobs import DeletedJobs, Reservation, ResultSize
 from swarm.wire.payments import EarningsView
 
-__all__ = ["ApiClient", "open_api_client"]
-
 log = structlog.get_logger()
 
 #: The root may have to fetch robots.txt first.

@@ -17,8 +17,6 @@ from swarm.protocol.signing import MAX_SETTINGS_BYTES, verify_settings
 from swarm.storage.disk_full import translate_disk_full
 from swarm.wire import Response, Settings, decode, encode
 
-__all__ = ["Membership", "read_membership", "read_settings", "save_membership", "save_settings"]
-
 log = structlog.get_logger()
 
 MEMBERSHIP_FILE: Final = "membership.json"

@@ -11,8 +11,6 @@ from urllib.parse import unquote
 from swarm.content.manifest import MAX_FILE_NAME_CHARS
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 DIRECTORY: Final = "files"
 _MAX_STEM_CHARS: Final = 80
 _CID_CHARS: Final = 12

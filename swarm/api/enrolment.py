@@ -43,8 +43,6 @@ from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_di
 from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 
-__all__ = ["ApiMember", "FindRootUrls", "find_nowhere"]
-
 log = structlog.get_logger()
 
 T = TypeVar("T")

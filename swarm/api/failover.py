@@ -28,8 +28,6 @@ from swarm.urls.canonical import is_same
 from swarm.wire import decode, encode
 from swarm.wire.base import ROOTS_HEADER
 
-__all__: list[str] = []
-
 #: When there is another root to move to, a machine that accepts no data for this long counts as lost.
 LOST_AFTER_S: Final = 6
 REFRESH_RETRY_S: Final = 30.0

@@ -19,8 +19,6 @@ from swarm.wire import JobView, ResultView
 from swarm.wire.jobs import Completions
 from swarm.wire.tasks import PREFER_BLOCKS
 
-__all__: list[str] = []
-
 #: Only a finished task ends the wait, so this is the delay before any other change is noticed.
 WAIT_S: Final = 1
 #: A pause between two requests, followed by a full wait.

@@ -33,8 +33,6 @@ from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
 if TYPE_CHECKING:  # httpx is slow to import, so a local crawl imports it while its root starts
     import httpx
 
-__all__ = ["NOT_A_ROOT", "ApiHttp", "decode_data", "parse_error_response", "unreachable"]
-
 #: The error code for an HTTP error that did not come from a root.
 NOT_A_ROOT: Final = "not_a_door"
 

@@ -25,8 +25,6 @@ from swarm.model import Cid, JobId
 from swarm.protocol.inputs import MAX_INPUT_BYTES, InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL, encode
 
-__all__: list[str] = []
-
 #: A request may have 4 MiB, which must leave room for the nodes that link the leaves.
 LEAVES_PER_REQUEST: Final = 3
 #: An input of up to this size fits in one request with its only node.

@@ -12,8 +12,6 @@ from swarm.model import TERMINAL, Status, TaskId
 from swarm.storage.scratch import DiskSet
 from swarm.wire import JobView, ResultView
 
-__all__ = ["check_paused", "poll_finished_tasks", "poll_job"]
-
 MIN_INTERVAL_S: Final = 0.05
 MAX_INTERVAL_S: Final = 1.0
 INTERVAL_GROWTH: Final = 1.5

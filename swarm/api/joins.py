@@ -22,8 +22,6 @@ from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, re
 from swarm.model import Cid
 from swarm.storage.scratch import DiskSet, ScratchDatabase
 
-__all__: list[str] = []
-
 #: The field that explains why a row lacks its detail fields or a file.
 ERROR: Final = "_error"
 #: Appended to the name of a downloaded field.

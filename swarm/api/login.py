@@ -8,8 +8,6 @@ from typing import Final
 
 from swarm.process.xdg import locate_xdg_home
 
-__all__: list[str] = []
-
 URL_VARIABLE: Final = "SWARM_URL"
 KEY_VARIABLE: Final = "SWARM_KEY"
 PATH_VARIABLE: Final = "SWARM_PROFILE"

@@ -18,8 +18,6 @@ from swarm.model import Status
 from swarm.storage.scratch import DiskSet, ScratchDatabase
 from swarm.stored_text import read_baseline_url
 
-__all__: list[str] = []
-
 
 class MergedPages:
     """A filter that holds back pages that are gone or had another URL until the end, and corrects their changes."""

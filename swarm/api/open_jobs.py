@@ -30,8 +30,6 @@ from swarm.wire.tasks import EXCHANGE_KIND, AcceptedBy, NewJob
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
-__all__ = ["ExchangeResponse"]
-
 #: They describe the transfer, whereas a stored body is complete and decompressed.
 _TRANSFER_HEADERS: Final = frozenset({"content-encoding", "transfer-encoding"})
 

@@ -18,8 +18,6 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode
 from swarm.net.error_text import BODY_LIMIT_HINT
 
-__all__: list[str] = []
-
 #: The header that names the upload which holds a request's body.
 UPLOAD_HEADER: Final = "Swarm-Upload"
 #: Set in the details of an error if the root no longer has an upload, for example after a restart.

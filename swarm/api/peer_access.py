@@ -21,8 +21,6 @@ from swarm.net.proxy import find_proxy
 from swarm.wire import PeerSettings
 from swarm.wire.network import UPGRADE_DETAIL
 
-__all__: list[str] = []
-
 MAX_PROBED_PORTS: Final = 4
 _HOST_PROTOCOLS: Final = frozenset({"ip4", "ip6", "dns", "dns4", "dns6"})
 

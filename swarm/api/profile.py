@@ -20,8 +20,6 @@ from swarm.errors import ConfigurationError
 from swarm.storage.outfile import open_outfile
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["Profile", "is_plain", "profile_path", "read_profile", "write_profile"]
-
 
 @attrs.frozen(kw_only=True)
 class Profile:

@@ -12,8 +12,6 @@ import trio
 from swarm.api.trust import RootTrust
 from swarm.net.proxy import Proxy, find_proxy
 
-__all__: list[str] = []
-
 #: With httpcore's 64 KiB, the overhead of each read is most of the cost of downloading an input.
 READ_BYTES: Final = 512 * 1024
 

@@ -13,8 +13,6 @@ from swarm.formatting.ids import FULL_ID, PART_OF_ID, shorten_id
 if TYPE_CHECKING:
     from swarm.wire import JobView, TaskView
 
-__all__: list[str] = []
-
 _SHOWN_MATCHES: Final = 5
 
 

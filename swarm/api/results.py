@@ -22,8 +22,6 @@ from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, Status, TaskId
 from swarm.stored_text import read_original_task
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
-__all__ = ["MAX_CONTENT_BYTES", "Result", "result_of"]
-
 #: The size limit for reading one file into memory. A worker's limit per page is much lower.
 MAX_CONTENT_BYTES: Final = 256 * 1024 * 1024
 #: The fields that rendering adds to a page's rows: the path of its screenshot, and why it may be incomplete.

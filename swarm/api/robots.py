@@ -19,8 +19,6 @@ from swarm.api.client import ApiClient
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.wire.fetching import MAX_DOWNLOADED_RULES_CHARS, MAX_ROBOTS_ORIGINS, RobotsAnswer
 
-__all__: list[str] = []
-
 #: The time for the other tasks from the same poll to join a batch.
 _COLLECT_S: Final = 0.005
 _BATCH_INTERVAL_S: Final = 0.05

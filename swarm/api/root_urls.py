@@ -13,8 +13,6 @@ from swarm.errors import ApiUnreachable
 from swarm.urls.canonical import is_same
 from swarm.wire import Settings
 
-__all__: list[str] = []
-
 
 class RootUrls:
     """The URLs that may receive an API key, and the order in which to try them.

@@ -16,8 +16,6 @@ from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import MAX_PARTS, SCHEDULE_NAME, AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import AcceptedBy, CrawlRules, NewTask, OnDrop, RequestOptions, encode
 
-__all__ = ["ScheduleCalls"]
-
 
 class ScheduleCalls:
     """A mixin for managing schedules. Its requests are safe to retry."""

@@ -14,7 +14,6 @@ import structlog
 import trio
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
-from swarm.api.http import parse_error_response
 from swarm.api.parts import transfer_time_s
 from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
 from swarm.content.car import CAR_TYPE, encode_car
@@ -33,8 +32,6 @@ from swarm.protocol.poll import (
 )
 from swarm.stored_text import read_revocation_reason
 from swarm.wire import MAX_POLL_BYTES, decode, encode
-
-__all__ = ["Push", "Session", "parse_error_response", "run_session"]
 
 log = structlog.get_logger()
 

@@ -24,8 +24,6 @@ from swarm.wire import (
 )
 from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
 
-__all__ = ["chunks", "new_job_fields"]
-
 #: Space reserved for the rest of the request: the job ID, the name and JSON syntax.
 ENVELOPE_BYTES: Final = 1024
 

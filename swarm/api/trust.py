@@ -6,8 +6,6 @@ import ssl
 
 from swarm.api.address import is_https
 
-__all__: list[str] = []
-
 
 class RootTrust:
     """The TLS context for all of a worker's connections to roots.

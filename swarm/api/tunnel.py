@@ -12,8 +12,6 @@ from trio_websocket import ConnectionClosed, WebSocketConnection
 from swarm.api.websocket import close_websocket, open_websocket
 from swarm.wire.network import MAX_TUNNEL_MESSAGE_BYTES
 
-__all__: list[str] = []
-
 
 class _Tunnel(trio.abc.Stream):
     """A stream whose reads return whole messages, whatever their size."""

@@ -28,8 +28,6 @@ from swarm.net.error_text import reason_of
 from swarm.net.proxy import find_proxy, proxy_of
 from swarm.process.platform import set_tcp_cork
 
-__all__: list[str] = []
-
 CONNECT_TIMEOUT_S: Final = 10.0
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 CLOSE_TIMEOUT_S: Final = 2.0

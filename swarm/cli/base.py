@@ -31,29 +31,11 @@ from swarm.errors import (
 )
 from swarm.formatting.terminal import fit
 from swarm.model import INVALID_KEY_CODES, RefusalCode
-from swarm.process.command_line import EXIT_INTERRUPTED, EXIT_USAGE, Command, SectionedGroup, print_error
+from swarm.process.command_line import EXIT_USAGE, Command, SectionedGroup
 from swarm.process.command_line import run as run_program
 
 if TYPE_CHECKING:
     from swarm.client import Client
-
-__all__ = [
-    "EXIT_INTERRUPTED",
-    "Command",
-    "LazyGroup",
-    "acceptance_option",
-    "as_json",
-    "connect",
-    "expect_job",
-    "expect_task",
-    "explain_not_found",
-    "is_logged_in",
-    "job_argument",
-    "print_error",
-    "print_notice",
-    "print_warning",
-    "run",
-]
 
 #: The root rejected the request, or some of the requested data is unavailable.
 EXIT_REFUSED: Final = 1

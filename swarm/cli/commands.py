@@ -8,8 +8,6 @@ import click
 
 from swarm.cli.base import LazyGroup
 
-__all__: list[str] = []
-
 #: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {
     "python": "swarm.cli.jobs.python:python",

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import JobView, TaskView
 
-__all__: list[str] = []
-
 #: A bug affects many tasks, so a small sample finds it.
 MAX_SAMPLED_TASKS: Final = 50
 #: The pause between samples doubles within these limits, because tasks also wait for ordinary reasons.

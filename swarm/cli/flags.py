@@ -7,7 +7,8 @@ from typing import Any, Final
 
 import click
 
-from swarm.crawler.jobs.options import OPTIONS, Kind, Option
+from swarm.crawler.jobs.options import OPTIONS
+from swarm.jobs.option_types import Kind, Option
 from swarm.process.command_line import Decorated
 
 _TYPES: Final = {Kind.INTEGER: click.INT, Kind.NUMBER: click.FLOAT, Kind.SWITCH: click.BOOL}

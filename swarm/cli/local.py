@@ -13,14 +13,13 @@ from swarm.api.profile import read_profile
 from swarm.cli.base import connect, is_logged_in, print_warning
 from swarm.cli.flags import add_flags
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Part, options_of
+from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
+from swarm.jobs.option_types import Part
 
 if TYPE_CHECKING:
     from swarm.client import Client
-
-__all__ = ["format_options", "local_options", "open_swarm", "warn_of_ignored_proxy"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 

@@ -15,24 +15,12 @@ import orjson
 
 from swarm.cli.base import is_logged_in
 from swarm.crawler.reports.failures import PageFailure
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age
 from swarm.formatting.terminal import wrap
 from swarm.jobs.remedies import Remedy, RemedyStep, format_remedy
 from swarm.model import Status
 
 if TYPE_CHECKING:
     from swarm.wire import JobView
-
-__all__ = [
-    "age",
-    "broken_text",
-    "counts_text",
-    "failure_text",
-    "number_of",
-    "print_json",
-    "print_json_lines",
-]
 
 STATUS_ORDER: Final = (
     *(Status.COMPLETED, Status.FAILED, Status.CANCELLED),

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import FieldWarning, JobView
 
-__all__: list[str] = []
-
 #: The time without progress after which the cause is queried. It doubles after each query.
 STALLED_AFTER_S: Final = 5.0
 #: The interval at which the terminal display checks which hosts the job is waiting for.

@@ -14,8 +14,6 @@ from swarm.formatting.ids import FULL_ID
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 LAST: Final = "last"
 #: The number of recent jobs that are searched for one that was started by hand.
 _SEARCHED_JOBS: Final = 2_000

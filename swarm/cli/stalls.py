@@ -14,8 +14,6 @@ from swarm.net.interruption import ThreadGroup
 if TYPE_CHECKING:
     from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: The status is updated every second, so a silence this long means that the client is waiting or retrying.
 LOST_AFTER_S: Final = 6.0
 CHECK_INTERVAL_S: Final = 1.0

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import sys
 
-__all__ = ["main"]
-
 
 def main() -> None:
     if sys.argv[1:2] == ["python"] and sys.platform != "win32":

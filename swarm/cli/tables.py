@@ -15,8 +15,6 @@ import click
 from swarm.formatting.terminal import escape_line, fit, measure_width, unwrap
 from swarm.model import Status
 
-__all__: list[str] = []
-
 STYLES: Final[Mapping[str, str]] = {
     Status.WAITING: "yellow",
     Status.PENDING: "yellow",

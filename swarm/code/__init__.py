@@ -1,3 +1,1 @@
 """Code that travels with its calls: the bundle that a pool sends, and the sandbox in which a worker runs it."""
-
-__all__: list[str] = []

@@ -11,8 +11,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-__all__: list[str] = []
-
 LOCK_FILE: Final = "lock.json"
 #: The limit on the disk space of an unpacked bundle.
 MAX_BUNDLE_BYTES: Final = 50_000_000

@@ -21,8 +21,6 @@ from swarm.functions.conda_packages import METADATA_DIRECTORY, list_prefixes
 from swarm.privacy.known import INITIAL_VARIABLES
 from swarm.privacy.values import has_suspect_name, is_plain, is_random
 
-__all__: list[str] = []
-
 _ASSIGNMENT: Final = re.compile(r"\b([A-Za-z_]\w*)=")
 _SOURCED_SCRIPT: Final = re.compile(r"(?m)^\s*(?:source|\.)\s+\"?\$\{?CONDA_PREFIX\}?\"?/([\w./-]+)")
 _PUBLIC_CHANNEL: Final = re.compile(r"https://(conda\.anaconda\.org/(bioconda|conda-forge)|repo\.anaconda\.com/pkgs)/")

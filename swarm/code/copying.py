@@ -7,8 +7,6 @@ import enum
 from swarm.content.machines import describe_machine
 from swarm.functions.distributions import Distribution
 
-__all__: list[str] = []
-
 
 class Copying(enum.Enum):
     """What a pool sends as it is installed. A program that ran with 0.4.0 must keep its route."""

@@ -18,8 +18,6 @@ from swarm.code.releases import LINUX, Release, Wheel
 from swarm.errors import ConfigurationError
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed, normalize_name
 
-__all__: list[str] = []
-
 #: From PEP 723.
 _METADATA: Final = re.compile(r"(?m)^# /// script$\s(?P<content>(^#(| .*)$\s)+)^# ///$")
 

@@ -27,8 +27,6 @@ from swarm.errors import ConfigurationError
 from swarm.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.net.interruption import ThreadGroup
 
-__all__: list[str] = []
-
 #: The number of releases that are compared with their index at once.
 _MAX_COMPARISONS: Final = 16
 

@@ -35,8 +35,6 @@ from swarm.formatting.paths import show_path
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
 
-__all__: list[str] = []
-
 #: The number of directory entries that are compared with one pattern.
 _MAX_ENTRIES: Final = 10_000
 _MAX_MODULE_DEPTH: Final = 10

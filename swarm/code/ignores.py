@@ -16,8 +16,6 @@ from swarm.functions.distributions import SITE_DIRECTORIES
 if TYPE_CHECKING:
     from pathspec import GitIgnoreSpec
 
-__all__: list[str] = []
-
 #: Git sets these for its hooks. They would select another repository.
 _REPOSITORY_VARIABLES: Final = ("GIT_DIR", "GIT_INDEX_FILE", "GIT_WORK_TREE")
 #: For each path, this prints the ignore file, the line number, the pattern and the path.

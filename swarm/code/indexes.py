@@ -24,8 +24,6 @@ import uv
 from swarm.errors import ConfigurationError
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 #: uv's other settings would change what its commands do.

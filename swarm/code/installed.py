@@ -30,8 +30,6 @@ from swarm.privacy.files import Decision, decide_file
 from swarm.privacy.known import list_secrets
 from swarm.privacy.names import check_private
 
-__all__: list[str] = []
-
 #: What can supply a module or a program that a worker lacks.
 Provider = Distribution | CondaEnvironment
 

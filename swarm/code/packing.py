@@ -42,8 +42,6 @@ from swarm.functions.imports import Module, list_modules, resolve_import
 from swarm.functions.source import ARGUMENT_READERS, iter_running_nodes
 from swarm.privacy.variables import list_words
 
-__all__: list[str] = []
-
 #: A package that was installed from source is sent with its data files if it is no larger than this.
 _MAX_WHOLE_BYTES: Final = MAX_BUNDLE_BYTES // 5
 

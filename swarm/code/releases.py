@@ -31,8 +31,6 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import list_names
 from swarm.functions.distributions import Distribution, count_overwritten
 
-__all__: list[str] = []
-
 #: The values of environment markers on a worker with a sandbox.
 LINUX: Final = {
     "sys_platform": "linux",

@@ -17,8 +17,6 @@ from swarm.code.releases import Release
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
 
-__all__: list[str] = []
-
 
 class Resolver:
     """A resolver that keeps the installed versions. Its answers are cached until one of those changes."""

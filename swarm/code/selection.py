@@ -23,8 +23,6 @@ from swarm.privacy.files import Decision, decide_file, describe_decisions
 from swarm.privacy.known import list_secrets
 from swarm.privacy.names import CREDENTIALS, HIDDEN, KEY, OWN_KEY, is_data_directory
 
-__all__: list[str] = []
-
 COMPILED_SUFFIX: Final = ".so"
 _IGNORED: Final = "Git ignores it"
 _COMPILED: Final = "it is compiled"

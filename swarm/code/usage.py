@@ -18,8 +18,6 @@ from swarm.code.releases import LINUX
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, find_provider, list_installed, normalize_name
 from swarm.functions.imports import resolve_import
 
-__all__: list[str] = []
-
 
 def list_required(distributions: Iterable[Distribution]) -> dict[str, Distribution]:
     """Return some distributions and the installed ones that they require, at any depth, by the required name.

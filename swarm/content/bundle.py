@@ -15,8 +15,6 @@ from swarm.content.frames import CompressedBlock, declared_size
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 BUNDLE_TYPE: Final = "application/vnd.task-swarm.bundle"
 #: A root that accepts bundles sends this header, with the value ``BUNDLE_TYPE``, when a session opens.
 BUNDLE_HEADER: Final = "Accept-Post"

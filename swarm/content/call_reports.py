@@ -14,8 +14,6 @@ from swarm.content.environment import EnvironmentReport
 from swarm.content.manifest import RelayedOutput
 from swarm.wire import MAX_REPORT_BYTES
 
-__all__: list[str] = []
-
 #: The limit on a chain of causes, which may also be circular.
 MAX_DEPTH: Final = 5
 #: The failure reason for an input that does not fit on a worker.

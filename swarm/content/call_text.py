@@ -22,8 +22,6 @@ from swarm.errors import MalformedInput
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 MAX_CALL_CHARS: Final = 120
 _MAX_VALUE_CHARS: Final = 40
 _MAX_ITEMS: Final = 6

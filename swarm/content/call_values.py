@@ -36,8 +36,6 @@ from swarm.wire import CidText, Count
 if TYPE_CHECKING:
     from swarm.content.manifest import ContentRef
 
-__all__: list[str] = []
-
 #: With a ``$dict`` at every level, this stays within orjson's limit of 254.
 MAX_DEPTH: Final = 100
 #: Python may refuse to convert an integer of more than 640 decimal digits.

@@ -25,8 +25,6 @@ from swarm.model import Cid
 from swarm.wire import Count
 from swarm.wire.workers import Resources
 
-__all__: list[str] = []
-
 KIND_PREFIX: Final = "fn."
 #: A function's name always has a dot, so no function has these kinds.
 LOCAL_KIND: Final = KIND_PREFIX + "local"

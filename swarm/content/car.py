@@ -15,8 +15,6 @@ from swarm.content.protobuf import MAX_VARINT_BYTES, encode_varint, read_varint
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__ = ["CAR_TYPE", "CarReader", "encode_car", "is_car", "read_car"]
-
 #: The media type.
 CAR_TYPE: Final = "application/vnd.ipld.car"
 #: The DAG-CBOR encoding of ``{"roots": [CID], "version": 1}``, split around the CID.

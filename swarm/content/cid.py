@@ -19,30 +19,6 @@ from swarm.content.protobuf import encode_field, read_fields
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Cid
 
-__all__ = [
-    "LEAF_BYTES",
-    "MAX_BLOCK_BYTES",
-    "MAX_LINKS",
-    "Codec",
-    "Dag",
-    "FileBuilder",
-    "FileNode",
-    "Link",
-    "ParsedCid",
-    "build",
-    "cid_bytes",
-    "cid_from_bytes",
-    "dag_pb_cid",
-    "format_cid",
-    "is_raw",
-    "iter_blocks",
-    "links",
-    "parse_cid",
-    "parse_file_node",
-    "raw_cid",
-    "verify_block",
-]
-
 #: The leaf size of the ``unixfs-v1-2025`` profile.
 LEAF_BYTES: Final = 1024 * 1024
 #: The maximum number of links per node in that profile.

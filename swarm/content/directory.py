@@ -19,8 +19,6 @@ from swarm.content.protobuf import encode_field, read_fields
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 _TYPE_DIRECTORY: Final = 1
 _DATA: Final = encode_field(FILE_TYPE, _TYPE_DIRECTORY)
 

@@ -17,8 +17,6 @@ from typing import Any, Final, TypeVar
 from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 #: Raise this if a worker of the previous release would misread a task. Workers of 0.4.0 ignore the number, so a task
 #: of a later format must also require a label that they lack.
 FORMAT: Final = 1

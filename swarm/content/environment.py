@@ -12,8 +12,6 @@ from msgspec import Meta
 
 from swarm.content.file_uses import TaskUses
 
-__all__: list[str] = []
-
 #: The versions of Python on which sent code can run.
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 OWN_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"

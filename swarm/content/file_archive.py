@@ -25,8 +25,6 @@ from swarm.errors import MalformedInput
 if sys.platform != "win32":  # a worker there imports this module, but archives no files
     from swarm.process.reading import open_keeping_locks
 
-__all__: list[str] = []
-
 #: It bounds the memory for packing, and the inodes that a worker uses.
 MAX_MEMBERS: Final = 500_000
 #: The limit on the files and directories that one task changes.

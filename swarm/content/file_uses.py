@@ -14,8 +14,6 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta
 
-__all__: list[str] = []
-
 #: The limit on the keys of one task. Its further calls have no record.
 MAX_KEYS: Final = 10_000
 #: Beyond this number of paths, a call or a process depends on all members of its fullest directories.

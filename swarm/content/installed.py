@@ -25,8 +25,6 @@ from swarm.content.layout import find_root, is_reproducible
 from swarm.content.machines import Machine
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 #: The file of a bundle that has an ``Installation``.
 INSTALLATION_FILE: Final = "installation.json"
 MAX_MOUNTS: Final = 100

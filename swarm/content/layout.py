@@ -14,8 +14,6 @@ import msgspec
 from swarm.content.file_archive import is_valid_path
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 LAYOUT_FILE: Final = "layout.json"
 #: The worker's socket beside that, if the process may fetch the caller's files.
 SOCKET_FILE: Final = "files"

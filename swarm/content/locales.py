@@ -10,8 +10,6 @@ import functools
 import os
 from typing import Final
 
-__all__: list[str] = []
-
 _CATEGORIES: Final = (
     *("LC_ADDRESS", "LC_COLLATE", "LC_CTYPE", "LC_IDENTIFICATION", "LC_MEASUREMENT", "LC_MESSAGES"),
     *("LC_MONETARY", "LC_NAME", "LC_NUMERIC", "LC_PAPER", "LC_TELEPHONE", "LC_TIME"),

@@ -8,8 +8,6 @@ from typing import Any, Final
 
 import msgspec
 
-__all__: list[str] = []
-
 #: The names of the module that a program runs. ``multiprocessing`` uses the second one in its children.
 MAIN_NAMES: Final = ("__main__", "__mp_main__")
 

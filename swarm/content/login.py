@@ -17,8 +17,6 @@ from swarm.formatting.patterns import compile_lazily
 from swarm.urls.canonical import BASIC_AUTHENTICATION
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 #: The failure reason of a page that is behind a login.
 LOGIN_REQUIRED: Final = "login_required"
 UNVERIFIED_CAUSE: Final = "the login could not be verified, so the rows may be those that guests see"

@@ -11,8 +11,6 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
-__all__: list[str] = []
-
 
 class LossCode(StrEnum):
     """A kind of loss. The values are stored, and are the codes of their findings."""

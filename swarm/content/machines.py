@@ -10,8 +10,6 @@ from typing import Annotated, Final
 
 import msgspec
 
-__all__: list[str] = []
-
 #: A worker has such a label if its sandbox can run a caller's compiled files. The processor follows it.
 _LABEL_PREFIX: Final = "sandbox:"
 #: The features that levels 2, 3 and 4 of x86-64 add, as Linux names them.

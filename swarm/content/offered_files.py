@@ -18,8 +18,6 @@ from swarm.content.file_uses import Use, get_use
 from swarm.content.manifest import ContentRef
 from swarm.formatting.file_names import fold
 
-__all__: list[str] = []
-
 #: It is below a process's root directory.
 LINKED_FILE: Final = "/.swarm/linked"
 #: The only refusal that comes from the host itself.

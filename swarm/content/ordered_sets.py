@@ -14,8 +14,6 @@ import weakref
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Final
 
-__all__: list[str] = []
-
 #: The original members of each copy, and those that ``pop()`` has not reached, by its ID. A program's subclass would
 #: see an attribute.
 _orders: Final[dict[int, tuple[Sequence[object], Iterator[object]]]] = {}

@@ -9,8 +9,6 @@ from msgspec import Meta, field
 from swarm.content.steps import Progress, Step
 from swarm.wire import Count, Response, Url
 
-__all__ = ["MAX_LINKS", "MAX_NAMES", "Outlinks"]
-
 #: The sitemap protocol's limit.
 MAX_LINKS: Final = 50_000
 MAX_NAMES: Final = 16

@@ -10,8 +10,6 @@ import orjson
 from swarm.content.dropin_format import OBJECTS, PICKLE
 from swarm.content.serialization.json_forms import convert_node
 
-__all__: list[str] = []
-
 #: JSON repeats a shared value each time that it occurs, and has no cycles.
 _MAX_GROWTH: Final = 20
 _MAX_DEPTH: Final = 40

@@ -11,8 +11,6 @@ import msgspec
 from swarm.content.manifest import Change, ContentRef, UrlOutcome
 from swarm.wire import Response
 
-__all__ = ["GONE_STATUS", "PreviousPage"]
-
 #: HTTP statuses of a removed page.
 GONE_STATUS: Final = frozenset({404, 410})
 #: Validator headers, and the conditional request header for each.

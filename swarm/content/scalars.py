@@ -2,8 +2,6 @@
 
 from typing import Final
 
-__all__: list[str] = []
-
 #: The types that both JSON and MessagePack have.
 SCALAR_TYPES: Final = frozenset({type(None), bool, int, float, str})
 #: The limit on the encoded arguments of a call, and on its encoded result.

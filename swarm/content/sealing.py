@@ -16,8 +16,6 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 KEY_BYTES: Final = 32
 #: Each cipher key encrypts one message, so the nonce can be constant.
 _NONCE: Final = bytes(12)

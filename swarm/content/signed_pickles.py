@@ -10,8 +10,6 @@ import hmac
 from collections.abc import Iterable
 from typing import Final
 
-__all__: list[str] = []
-
 #: A host's process finds its key here.
 KEY_VARIABLE: Final = "SWARM_RESULT_KEY"
 SIGNATURE_BYTES: Final = 32

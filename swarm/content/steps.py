@@ -16,8 +16,6 @@ from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, join_url
 from swarm.wire import Count, Response, Url
 
-__all__: list[str] = []
-
 #: The field that holds a row's link to its detail page.
 DETAIL_URL: Final = "_detail_url"
 #: A key in the ``meta`` of every task of a crawl whose rows need joining. Its value is a ``Join``.

@@ -12,8 +12,6 @@ from swarm.model import Reason, Status
 from swarm.stored_text import split_exception, split_traceback
 from swarm.wire import NewTask, TaskView
 
-__all__: list[str] = []
-
 
 class TaskNaming:
     """The naming of tasks that have no URL and call no function. The other families override it."""

@@ -13,8 +13,6 @@ from msgspec import Meta
 from swarm.errors import MalformedInput
 from swarm.wire import Count, Request, Response, TaskIdText
 
-__all__: list[str] = []
-
 MAX_TAIL_CHARS: Final = 4_000
 #: The limit on one call's channels together.
 MAX_OUTPUT_BYTES: Final = 32_000_000

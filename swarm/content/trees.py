@@ -21,8 +21,6 @@ from typing import BinaryIO, Final, NamedTuple
 from swarm.content.file_archive import MAX_DEPTH, MAX_MEMBERS, MAX_PATH_BYTES, is_valid_path
 from swarm.errors import MalformedInput, UnsupportedValue
 
-__all__: list[str] = []
-
 #: It fits in a worker's default ``--max-disk``.
 MAX_INPUT_BYTES: Final = 8 * 1000**3
 _BLOCK_BYTES: Final = tarfile.BLOCKSIZE

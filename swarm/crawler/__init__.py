@@ -3,5 +3,3 @@
 It may import ``client``, ``executors``, ``web`` and the lower layers, but never ``peer``, ``queue`` or
 ``worker``. The root's part is in ``rendezvous.crawler``.
 """
-
-__all__: list[str] = []

@@ -20,8 +20,6 @@ from swarm.protocol.schedules import SKIP_DESCRIPTIONS
 if TYPE_CHECKING:
     from swarm.wire import AccountView, JobView
 
-__all__ = ["check_account"]
-
 MAX_RECENT_JOBS: Final = 20
 
 

@@ -37,8 +37,6 @@ from swarm.protocol.signing import verify_settings
 from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import EthereumSettings, Settings
 
-__all__ = ["REQUEST_TIMEOUT_S", "check_connectivity"]
-
 REQUEST_TIMEOUT_S: Final = 5.0
 #: Signed requests and certificates tolerate at least this much clock difference.
 MAX_CLOCK_SKEW_S: Final = 30.0

@@ -28,8 +28,6 @@ from swarm.protocol.signing import peer_id_from_seed, verify_settings
 from swarm.wire import Response, decode
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
-__all__ = ["Home", "check_root", "check_worker", "find_home"]
-
 ROOT_FILE: Final = "swarm.json"
 LEDGER_FILE: Final = "ledger.sqlite"
 LAST_START_FILE: Final = "last-start.txt"

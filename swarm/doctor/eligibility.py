@@ -15,8 +15,6 @@ from swarm.model import RefusalCode
 from swarm.wire import ErrorBody, Response
 from swarm.wire.workers import DUPLICATE_IDENTITY, Stall
 
-__all__ = ["WorkerDiagnostics", "check_diagnostics"]
-
 #: A worker takes a while to start its peer, and the root announces itself only every 10 s.
 STARTUP_GRACE_S: Final = 60.0
 _RATE_LIMITS: Final = frozenset({RefusalCode.HOST_PACED, RefusalCode.HOST_BUSY})

@@ -9,9 +9,6 @@ import attrs
 
 from swarm.errors import SwarmError
 
-__all__ = ["LOW_DISK_BYTES", "Finding", "Verdict", "from_error", "ok", "warning", "wrong"]
-
-
 #: A root's ledger or a worker's stored pages would soon fill less free space than this.
 LOW_DISK_BYTES: Final = 1_000_000_000
 

@@ -16,8 +16,6 @@ from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import read_private
 from swarm.protocol.signing import peer_id_from_seed
 
-__all__ = ["successor_of"]
-
 #: The user is waiting, and online peers respond within a second or two.
 SEARCH_TIMEOUT_S: Final = 5.0
 

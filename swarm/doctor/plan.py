@@ -26,8 +26,6 @@ from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.directory import describe_host, find_directory
 from swarm.worker.settings import DEFAULT_DATA, ROOT_PREFIX
 
-__all__ = ["Check", "plan"]
-
 Check = Callable[[], Iterable[Finding]]
 
 _DATA: Final = "a data directory"

@@ -28,5 +28,3 @@ Each of these may import those below it. ``docs/architecture.md`` has a diagram.
 ``swarm python`` loads this package into a program's own environment, so all but its broker may need only the packages
 that ``swarm.dropin.launcher.runtime`` lists.
 """
-
-__all__: list[str] = []

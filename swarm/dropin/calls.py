@@ -25,8 +25,6 @@ from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, suc
 if TYPE_CHECKING:
     from swarm.dropin.job.shipment import Shipment
 
-__all__: list[str] = []
-
 
 @attrs.define(kw_only=True)
 class Series:

@@ -46,8 +46,6 @@ from swarm.process.platform import read_umask
 if TYPE_CHECKING:
     from swarm.dropin.sending.sender import Sender
 
-__all__: list[str] = []
-
 #: The calls for each process that may take the shortcut together. An executor's could otherwise be cancelled.
 _POOL_WINDOW: Final = 64
 _EXECUTOR_WINDOW: Final = 8

@@ -11,8 +11,6 @@ import attrs
 if TYPE_CHECKING:
     from swarm.dropin.reasons import Obstacle
 
-__all__: list[str] = []
-
 
 @attrs.define(eq=False)
 class MapCount:

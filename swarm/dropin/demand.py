@@ -11,8 +11,6 @@ from swarm.dropin.hosts.client import NO_SANDBOX, HostReport, Hub, State
 from swarm.dropin.notices import NOTICES
 from swarm.formatting.counts import list_names, number_of
 
-__all__: list[str] = []
-
 #: A program may begin with a few calls, so it is told only after they have run for this long.
 _NOTICE_S: Final = 5.0
 #: With less work, more calls would not help either.

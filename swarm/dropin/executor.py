@@ -22,8 +22,6 @@ from swarm.dropin.options import parse_options
 from swarm.dropin.placement import needs_standard_pool
 from swarm.pool.processes import Processes
 
-__all__: list[str] = []
-
 P = ParamSpec("P")
 T = TypeVar("T")
 #: Iterating over these runs none of the program's code.

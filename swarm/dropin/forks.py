@@ -18,8 +18,6 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from swarm.process.platform import count_written_bytes, make_expendable, read_fields
 
-__all__: list[str] = []
-
 #: A fork sends this byte whenever it has used ``_HEARTBEAT_S`` of CPU time. No pickle starts with it.
 _HEARTBEAT: Final = bytes([signal.SIGPROF])
 _HEARTBEAT_S: Final = 0.01

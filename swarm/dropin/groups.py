@@ -15,8 +15,6 @@ from swarm.dropin.calls import Call
 from swarm.dropin.lanes.base import Group
 from swarm.dropin.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, MIN_PART_BYTES, Part
 
-__all__: list[str] = []
-
 #: A group may take this much longer than expected, so it gets that much less than an equal share of the waiting calls.
 _OVERRUN: Final = 1.5
 #: Sizes follow the median of this many tasks, which a slow worker or a new process does not move.

@@ -35,8 +35,6 @@ from swarm.model import Reason
 from swarm.pool.futures import CallFuture
 from swarm.pool.processes import Processes
 
-__all__: list[str] = []
-
 #: Like loky, the backend keeps its processes for the next ``Parallel``.
 _idle: Final[dict[object, Core]] = {}
 _JOBLIB_ARGUMENTS: Final = ("nesting_level", "inner_max_num_threads", "idle_worker_timeout", "initializer", "initargs")

@@ -17,8 +17,6 @@ import threading
 from types import ModuleType
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: A pickle can name only the standard library until this package is loaded.
 _RESOLVE: Final = (
     "('swarm' not in __import__('sys').modules and exec(install, {})) "

@@ -10,8 +10,6 @@ from typing import Any
 
 from swarm.content.locations import name_module
 
-__all__: list[str] = []
-
 
 @functools.cache
 def name_program() -> str:

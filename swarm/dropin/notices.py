@@ -7,8 +7,6 @@ from typing import Final
 from swarm.content.environment import Kind
 from swarm.pool.notices import Notices
 
-__all__: list[str] = []
-
 MAX_LISTED: Final = 10
 LOCAL_HINT: Final = "To run the calls on this machine instead, use: swarm python --local"
 WAIT_HINT: Final = "To start on this machine without waiting, use: swarm python --with-local"

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from swarm.model import Settle
     from swarm.wire import AcceptedBy
 
-__all__: list[str] = []
-
 #: The options of ``swarm python``. They apply to every pool of its program.
 DEFAULTS: Final[dict[str, Any]] = {}
 

@@ -31,8 +31,6 @@ from swarm.dropin.process_pool import Pool
 from swarm.dropin.reasons import Obstacle
 from swarm.pool.processes import Processes
 
-__all__: list[str] = []
-
 _RUN: Final = Reference(own.__name__, "run")
 #: loky pickles calls in a thread, so it too may give a call the globals of a moment later.
 _MOMENT_S: Final = 0.05

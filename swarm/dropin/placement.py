@@ -20,8 +20,6 @@ from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.privacy.variables import list_changed
 
-__all__: list[str] = []
-
 #: What ``swarm python`` has decided. ``variables`` let a new interpreter of the local swarm find this package,
 #: and a hub gets ``installation``. ``is_plain`` says that the program has fallen back to the standard pools.
 LAUNCH: Final = SimpleNamespace(is_local=False, is_plain=False, variables={}, installation=None)

@@ -14,8 +14,6 @@ from swarm.dropin.pickles.parts import are_scalars, holds_state
 from swarm.dropin.preparing import MAX_HELD_BYTES, Preparer
 from swarm.dropin.scheduler import Scheduler
 
-__all__: list[str] = []
-
 #: The own lane gets this many prepared calls of a chunk at a time, so that the first show whether that is worthwhile.
 _MAX_PIECE: Final = 200
 #: A piece of short calls takes about this long, in case the later ones are longer.

@@ -12,8 +12,6 @@ from swarm.dropin.recorder import Recorder
 from swarm.dropin.routing import Router
 from swarm.pool.processes import Processes
 
-__all__: list[str] = []
-
 
 class PoolSettings(NamedTuple):
     """A pool's arguments, and its ``layout`` and ``umask`` as they were when the pool was created."""

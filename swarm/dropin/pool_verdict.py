@@ -14,8 +14,6 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.routing import Router
 from swarm.dropin.verdict import Verdict
 
-__all__: list[str] = []
-
 #: Nobody misses a host's help with calls that take less time in total.
 _MIN_WORK_S: Final = 5.0
 

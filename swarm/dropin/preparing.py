@@ -31,8 +31,6 @@ from swarm.privacy.variables import list_variables
 if TYPE_CHECKING:
     from swarm.dropin.sending.sender import Sender
 
-__all__: list[str] = []
-
 #: While the pickles of unfinished calls take more memory than this, large arguments are uploaded or moved to a file.
 MAX_HELD_BYTES: Final = 128_000_000
 _MAX_CONTEXTS: Final = 16

@@ -12,8 +12,6 @@ from collections.abc import Mapping
 from types import FunctionType, ModuleType
 from typing import Final
 
-__all__: list[str] = []
-
 #: These are checked once for each interpreter.
 PYTHON: Final = {
     "_collections_abc": "Mapping",

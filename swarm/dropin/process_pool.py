@@ -32,8 +32,6 @@ from swarm.dropin.placement import needs_standard_pool
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
 
-__all__: list[str] = []
-
 #: ``imap`` reads this many calls ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
 #: The standard class divides a ``map`` in this way.

@@ -15,8 +15,6 @@ from swarm.errors import SwarmError
 from swarm.functions.stray_paths import STRAY_HINT
 from swarm.pool.notices import choose_shared_path, may_share
 
-__all__: list[str] = []
-
 #: The kind of the obstacles whose cause is something that the whole pool uses, such as "a lock".
 USED: Final = "used"
 

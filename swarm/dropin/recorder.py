@@ -27,8 +27,6 @@ from swarm.formatting.counts import format_list, list_names, number_of
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 #: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
 _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16

@@ -24,8 +24,6 @@ from swarm.dropin.scheduler import Scheduler
 if TYPE_CHECKING:
     from swarm.dropin.sending.earlier import EarlierResults
 
-__all__: list[str] = []
-
 _POLL_S: Final = 0.5
 _LOCAL_NOTICE: Final = (
     "Reusing local results. Files that only C libraries or other programs use are "

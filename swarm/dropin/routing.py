@@ -15,8 +15,6 @@ from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 
-__all__: list[str] = []
-
 #: Workers stop getting a function once they have failed it in the same way this often.
 MAX_STRIKES: Final = 3
 #: A private file usually concerns only some calls, so such failures must exceed the workers' results by this many.

@@ -25,8 +25,6 @@ from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.reasons import NeedsThisMachine
 from swarm.pool.futures import contain_callback_errors
 
-__all__: list[str] = []
-
 #: One group runs, a worker may hold the next, and the others cover the way to the caller and back.
 _GROUPS_PER_PROCESS: Final = 4
 #: The further groups that workers may have, if waiting would not make them larger.

@@ -7,8 +7,6 @@ from typing import Final
 
 from swarm.dropin.lanes.base import Group
 
-__all__: list[str] = []
-
 #: Reaching the workers takes about a second, so a new program does that only if more than this much work is waiting.
 _FIRST_BACKLOG_S: Final = 2.0
 #: Once workers are ready, or the program has run for that long, less is enough.

@@ -15,8 +15,6 @@ from swarm.dropin.guest.own import Chunk, Invocation, Reply
 from swarm.dropin.lanes.own import OwnLane
 from swarm.dropin.scheduler import Scheduler
 
-__all__: list[str] = []
-
 #: Calls go through the scheduler again if half of the pending ones do not finish within this time,
 _MAX_WAIT_S: Final = 0.1
 #: or if the average call takes longer than this.

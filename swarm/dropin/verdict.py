@@ -19,8 +19,6 @@ from swarm.dropin.reasons import Obstacle
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names, number_of
 
-__all__: list[str] = []
-
 _PATH_FLAGS: Final = frozenset({"--read", "--files"})
 _SANDBOX_ADVICE: Final = (
     "Without a sandbox, a host cannot run calls that use absolute paths, such as those from __file__ or abspath(). "

@@ -13,8 +13,6 @@ from typing import Final
 from swarm.errors import MalformedInput
 from swarm.model import Address
 
-__all__ = ["WORD_BYTES", "address_word", "checksummed", "is_address", "keccak", "uint_word", "word"]
-
 WORD_BYTES: Final = 32
 _ADDRESS: Final = re.compile(r"0x[0-9A-Fa-f]{40}")
 

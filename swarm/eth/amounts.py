@@ -12,8 +12,6 @@ from typing import Final
 from swarm.errors import ConfigurationError
 from swarm.model import Wei
 
-__all__ = ["UNITS", "parse_wei", "show_wei"]
-
 #: The size of each unit in wei, as a power of ten.
 UNITS: Final = {"wei": 0, "gwei": 9, "eth": 18}
 #: A displayed amount has this many decimal places, or more if its significant digits need them.

@@ -34,14 +34,6 @@ from swarm.model import Address, Wei
 from swarm.net.error_text import reason_of
 from swarm.net.proxy import find_proxy
 
-__all__ = [
-    "ChainReader",
-    "Channel",
-    "Redemption",
-    "display_node_url",
-    "open_chain_reader",
-]
-
 #: Timeout per network operation.
 TIMEOUT_S: Final = 10.0
 #: Deadline for a complete response, in case the node sends it slowly.

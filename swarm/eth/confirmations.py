@@ -9,8 +9,6 @@ from typing import Any, Final
 from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.net.backoff import backoff_delay
 
-__all__ = ["await_receipt"]
-
 RECEIPT_TIMEOUT_S: Final = 300.0
 #: The polling interval, and its upper limit when backing off after errors.
 POLL_INTERVAL_S: Final = 1.0

@@ -10,8 +10,6 @@ from swarm.formatting.counts import number_of
 from swarm.wire.payments import JobCost, PaymentStep
 from swarm.wire.tasks import EventView
 
-__all__: list[str] = []
-
 
 def describe_cost(cost: JobCost) -> str:
     """Describe a job's cost, as in "0.024 eth for 24 rewards (3 pending)".

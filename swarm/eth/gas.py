@@ -13,8 +13,6 @@ import attrs
 
 from swarm.model import Settle, Wei
 
-__all__ = ["path_a_gas", "path_b_gas"]
-
 #: ``createBatch``: gas per transaction, gas per task, and the maximum batch size.
 CREATE_BASE_GAS: Final = 24_000
 CREATE_GAS: Final = 25_500

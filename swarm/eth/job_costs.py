@@ -12,8 +12,6 @@ from swarm.eth.gas import GasPrice, Usage, estimate_usage
 from swarm.model import Settle, Wei
 from swarm.wire import AccountView, CrawlRules
 
-__all__: list[str] = []
-
 #: The number of workers to assume if the root reports none.
 DEFAULT_WORKERS: Final = 10
 #: The size to assume for a job that declares none.

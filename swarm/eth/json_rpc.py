@@ -19,16 +19,6 @@ from swarm.errors import RpcError, RpcUnreachable
 from swarm.formatting.terminal import escape_line
 from swarm.model import Wei
 
-__all__ = [
-    "InvalidResponse",
-    "decode_body",
-    "is_execution_error",
-    "is_rate_limited",
-    "is_unknown_method",
-    "least_tip_wei",
-    "result_of",
-]
-
 #: Error messages from a node are truncated to this length.
 MAX_MESSAGE_CHARS: Final = 300
 #: Larger error codes are treated as invalid.

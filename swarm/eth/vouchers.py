@@ -19,22 +19,6 @@ from swarm.errors import MalformedInput
 from swarm.eth.abi import WORD_BYTES, address_word, hash_domain, keccak, uint_word, word
 from swarm.model import Address, TaskId, Wei
 
-__all__ = [
-    "EMPTY_TASKS_ROOT",
-    "MAX_WEI",
-    "NO_CHANNEL",
-    "SIGNATURE_BYTES",
-    "Channel",
-    "Escrow",
-    "Voucher",
-    "chain_task_id",
-    "compact_signature",
-    "next_tasks_root",
-    "sign_voucher",
-    "voucher_digest",
-    "voucher_signer",
-]
-
 #: Rewards, collateral and cumulative amounts are ``uint96`` on the chain: 7.9e10 ether.
 MAX_WEI: Final = 2**96 - 1
 #: The initial value of the hash chain.

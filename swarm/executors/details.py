@@ -7,8 +7,6 @@ from typing import Final
 
 from swarm.stored_text import FRAME_SEPARATOR, TRACEBACK_SEPARATOR
 
-__all__: list[str] = []
-
 #: The length limit of ``UrlOutcome.detail``.
 MAX_DETAIL_CHARS: Final = 500
 

@@ -18,8 +18,6 @@ from swarm.process.exception_groups import leaf_exceptions
 from swarm.wire import TaskBody
 from swarm.wire.workers import Resources
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 

@@ -13,8 +13,6 @@ from swarm.executors.base import Execution, Executor, Tools
 from swarm.executors.plugin_results import store_return_value
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 Function = Callable[[TaskBody, Tools], Any]
 
 

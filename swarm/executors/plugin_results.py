@@ -20,8 +20,6 @@ from swarm.model import Reason
 from swarm.web.response import BodyWriter
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 
 async def store_return_value(value: object, task: TaskBody, tools: Tools) -> Execution:
     """Store a function's return value as the records of the task's first outcome.

@@ -19,8 +19,6 @@ from swarm.formatting.secrets import MASK, is_sensitive_name, mask_secrets
 from swarm.process.exception_groups import leaf_exceptions
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 #: The number of frames kept from the executor's own package, and from the libraries that it calls.
 MAX_FRAMES: Final = 3
 #: The frames' share of the detail, which leaves room for the message and a hint.

@@ -2,5 +2,3 @@
 
 It imports no other part of the project.
 """
-
-__all__: list[str] = []

@@ -5,8 +5,6 @@ from typing import Final
 
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 MAX_NAMES: Final = 3
 
 

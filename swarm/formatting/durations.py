@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 
-__all__ = ["age"]
-
 
 def age(seconds: float) -> str:
     """Format a duration in a suitable unit: ``12 s``, ``5 min``, ``3 h`` or ``2 d``."""

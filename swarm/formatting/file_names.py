@@ -6,8 +6,6 @@ import re
 import unicodedata
 from typing import Final
 
-__all__: list[str] = []
-
 _INSTRUCTION_NAME: Final = re.compile(
     r"(?:agents?|claude|codebuddy|codex|copilot-instructions|crush|gemini|iflow|opencode|qwen|replit|skill|warp)"
     r"(?:\.local|\.override)?\.md|.+\.(?:agent|chatmode|instructions|prompt)\.md"

@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 
 from swarm.formatting.durations import age
 
-__all__ = ["Forecast", "Sample", "rate_text", "sample_to_evict"]
-
 #: The minimum duration and number of finished tasks for an estimate.
 MIN_DURATION_S: Final = 4.0
 MIN_FINISHED: Final = 4

@@ -8,8 +8,6 @@ from typing import Final
 
 import attrs
 
-__all__ = ["Hours", "parse_window"]
-
 _MINUTES_PER_DAY: Final = 24 * 60
 _WINDOW: Final = re.compile(r"(?:(\S{1,64}),)?(\d\d):(\d\d)-(\d\d):(\d\d)")
 _OFFSET: Final = re.compile(r"([+-])(\d\d):(\d\d)")

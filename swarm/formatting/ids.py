@@ -3,8 +3,6 @@
 import re
 from typing import Final
 
-__all__: list[str] = []
-
 SHORT_ID_CHARS: Final = 8
 _DIGEST_CHARS: Final = 12
 FULL_ID: Final = re.compile("[0-9a-f-]{36}")

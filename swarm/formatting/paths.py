@@ -3,8 +3,6 @@
 import os
 from pathlib import Path
 
-__all__: list[str] = []
-
 
 def show_path(name: Path | str | bytes) -> str:
     """Return a path for a message. It is relative if it is below the working directory."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Any, AnyStr, cast
 
-__all__: list[str] = []
-
 
 def compile_lazily(pattern: AnyStr, flags: int = 0) -> re.Pattern[AnyStr]:
     """Return an object with the attributes of a compiled pattern. The functions of ``re`` do not accept it."""

@@ -8,8 +8,6 @@ from typing import Final
 
 from swarm.formatting.patterns import compile_lazily
 
-__all__: list[str] = []
-
 _SENSITIVE_NAME: Final = (
     r"(?P<name>(?<![\w.-])[\w.-]{0,40}?(?:key|token|secrets?|password\d?|passwd|passphrase|pwd|signature"
     r"|credentials?|session|sess(?:ion)?_?id|authorization|cookies?|jwt|(?<![a-z])(?:pass|auth|sig|sid|[ht]?otp)))"

@@ -7,8 +7,6 @@ from collections.abc import Iterable
 
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 
 def quote(word: str) -> str:
     """Quote a word so that a POSIX shell passes it on unchanged, and so that it prints as one visible line."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["format_bytes"]
-
 
 def format_bytes(size_bytes: int) -> str:
     """Format a size in a suitable decimal unit, such as ``16.8 MB``."""

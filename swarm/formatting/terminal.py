@@ -18,8 +18,6 @@ from typing import Any, Final, TextIO, cast
 
 from swarm.formatting.patterns import compile_lazily
 
-__all__: list[str] = []
-
 #: C0 and C1 controls other than tab, CR and LF; bidirectional controls; Unicode's line separators; and surrogates,
 #: which stand for undecoded bytes.
 _CONTROLS: Final = r"\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069\ud800-\udfff"

@@ -16,8 +16,6 @@ from typing import Any, Final
 
 from swarm.formatting.terminal import EscapedStream, escape_output
 
-__all__: list[str] = []
-
 _HOOKS: Final = ((sys, "excepthook"), (sys, "unraisablehook"), (threading, "excepthook"))
 #: Threads that fail at the same time must not restore each other's streams.
 _lock: Final = threading.RLock()

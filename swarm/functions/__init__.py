@@ -3,5 +3,3 @@
 ``executor`` runs each call in one of the worker's ``children``. A ``process`` is the worker's end of one child, whose
 program is ``child``. That program imports no networking code, so that it starts quickly.
 """
-
-__all__: list[str] = []

@@ -55,8 +55,6 @@ from swarm.process.platform import (
 if TYPE_CHECKING:
     import asyncio
 
-__all__: list[str] = []
-
 #: A shared worker's functions get about a tenth of a core that its owner's programs also want.
 NICENESS: Final = 10
 #: They flush the buffers that Python does not own.

@@ -29,8 +29,6 @@ from swarm.process.settings import ENVIRONMENT_PREFIX
 from swarm.wire import TaskBody
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
 
-__all__: list[str] = []
-
 #: A worker holds about one second of extra calls. One that waits longer is released, so that another worker can run it.
 MAX_WAIT_S: Final = 2.0
 #: A child that has run calls is stopped after this long without one.

@@ -8,8 +8,6 @@ import re
 import sys
 from typing import Final
 
-__all__: list[str] = []
-
 METADATA_DIRECTORY: Final = "conda-meta"
 _RECORD_NAME: Final = re.compile(r"(.+)-([^-]+-[^-]+)\.json")
 

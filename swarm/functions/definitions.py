@@ -18,8 +18,6 @@ from swarm.functions.source import read_version
 from swarm.wire import MAX_CALL_RUN_S, MAX_INT, MAX_SLOTS
 from swarm.wire.workers import Resources
 
-__all__: list[str] = []
-
 Function = TypeVar("Function", bound=Callable[..., Any])
 
 #: The limits of ``NewTask`` and of an executor's version.

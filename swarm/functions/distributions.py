@@ -17,8 +17,6 @@ from urllib.parse import unquote, urlsplit
 
 import attrs
 
-__all__: list[str] = []
-
 OWN_DISTRIBUTION: Final = "task-swarm"
 SITE_DIRECTORIES: Final = frozenset({"site-packages", "dist-packages"})
 _COMPILED: Final = re.compile(r"\.(dll|dylib|pyd|so(\.\d+)*)$")

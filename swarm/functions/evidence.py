@@ -15,8 +15,6 @@ from typing import Final
 from swarm.content.file_archive import Action, Basis, Entry
 from swarm.functions.file_events import READING, Operation
 
-__all__: list[str] = []
-
 #: A move keeps the data, so it counts too.
 _READS: Final = frozenset({Operation.CONNECT, Operation.MOVE, Operation.READ, Operation.RUN})
 

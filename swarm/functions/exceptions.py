@@ -21,8 +21,6 @@ from swarm.executors.tracebacks import list_frames, mask_message, mask_text, rea
 from swarm.formatting.secrets import is_sensitive_name
 from swarm.functions.messages import Privacy
 
-__all__: list[str] = []
-
 #: A traceback omits the code that calls the function.
 _OWN_DIRECTORIES: Final = tuple(f"{Path(__file__).parent.with_name(name)}{os.sep}" for name in ("functions", "dropin"))
 #: The limit on each argument and attribute that leaves the machine.

@@ -35,8 +35,6 @@ from swarm.functions.stamps import Stamps, list_differences
 from swarm.model import Reason
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 MAX_STAMPS_BYTES: Final = 10_000_000
 _RESPONSES: Final = msgspec.json.Decoder(Response)
 

@@ -9,8 +9,6 @@ import os
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-__all__: list[str] = []
-
 
 class Operation(enum.Enum):
     """What is about to happen to a path."""

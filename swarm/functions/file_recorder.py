@@ -34,8 +34,6 @@ from swarm.functions.wrappers import (
     watch_method,
 )
 
-__all__: list[str] = []
-
 #: A text that has a directory or a suffix is probably a path.
 PATH: Final = re.compile(r"/|\.[^\W\d]")
 #: These have no audit event, or one without the command's directory. Each has the method that gets its arguments.

@@ -27,8 +27,6 @@ from swarm.functions.in_place import IN_PLACE_VARIABLE, InPlace
 from swarm.functions.reporter import CallWatcher, Reporter
 from swarm.functions.view import View
 
-__all__: list[str] = []
-
 #: The directory of a bundle that is first on the function's ``sys.path``.
 CODE_DIRECTORY: Final = "code"
 #: The program's command line, which a bundle has only if its code reads that.

@@ -15,8 +15,6 @@ from swarm.content.layout import find_root
 from swarm.functions.unshared import read_mounts
 from swarm.process.disks import is_network_type
 
-__all__: list[str] = []
-
 LOOPBACK: Final = "localhost:"
 #: The identity of what does not exist.
 NOTHING: Final = "-"

@@ -22,8 +22,6 @@ from swarm.content.locations import Location
 from swarm.functions.distributions import SITE_DIRECTORIES, Distribution, find_provider
 from swarm.functions.source import iter_imported_nodes
 
-__all__: list[str] = []
-
 #: Every worker has this package.
 OWN_PACKAGE: Final = "swarm"
 _STANDARD_LIBRARY: Final = Path(os.__file__).parent

@@ -17,8 +17,6 @@ from swarm.functions.unshared import read_mounts
 from swarm.functions.wrappers import find_caller
 from swarm.process.disks import is_network_type
 
-__all__: list[str] = []
-
 #: A worker sets this for such a process, to a JSON list of the paths that are known to be shared, and ``records``.
 IN_PLACE_VARIABLE: Final = "SWARM_IN_PLACE_PATHS"
 _DESTRUCTIVE: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE, Operation.REPLACE, Operation.TRUNCATE})

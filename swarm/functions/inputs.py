@@ -30,8 +30,6 @@ from types import (
 )
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-__all__: list[str] = []
-
 _WORD: Final = re.compile(r"[^\W\d_]+|\d+")
 #: It replaces the words of a path that come from the arguments.
 _GAP: Final = "\0"

@@ -8,8 +8,6 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-__all__: list[str] = []
-
 #: The child also searches its parent's path, which an application may have extended. If the environment of sent code
 #: has packages that are too old for the child, it imports those of that path, and leaves the others to the code.
 #: Its own imports leave no garbage that is worth the time of a collection.

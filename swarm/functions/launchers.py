@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.functions.interpreter import NO_DESCRIPTOR, OWN_INTERPRETER, Interpreter, Streams, start_interpreter
 
-__all__: list[str] = []
-
 #: A process that is stuck in a system call cannot be killed at once.
 KILL_TIMEOUT_S: Final = 5.0
 #: The time that a child gets to flush its files and run its exit handlers.

@@ -15,8 +15,6 @@ from swarm.content.environment import EnvironmentReport
 from swarm.content.locations import Location
 from swarm.content.serialization.codec import Encoding
 
-__all__: list[str] = []
-
 #: The number of files in one result.
 MAX_FILES: Final = 10_000
 

@@ -25,8 +25,6 @@ from swarm.errors import ConfigurationError
 from swarm.functions.definitions import Definition, list_definitions
 from swarm.functions.imports import read_main_file
 
-__all__: list[str] = []
-
 #: Set while the modules are imported, so that a ``Pool`` can detect a script without a ``__main__`` guard.
 IMPORTING_VARIABLE: Final = "SWARM_IMPORTING_TASKS"
 #: Python's own test suite. Nothing imports it, and many scripts have its name.

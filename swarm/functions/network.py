@@ -9,8 +9,6 @@ from typing import Any, Final
 
 from swarm.functions.wrappers import MethodWrapper, Wrapper
 
-__all__: list[str] = []
-
 #: A sandbox without a network has the worker's ``hosts`` file, which begins with this line.
 _MARK: Final = b"# This sandbox has no network.\n"
 #: One failure voids an attempt, so more names would only fill the report.

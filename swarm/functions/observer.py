@@ -49,8 +49,6 @@ from swarm.functions.wrappers import (
     watch_method,
 )
 
-__all__: list[str] = []
-
 #: Where libraries look for their settings and for details of the machine.
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.

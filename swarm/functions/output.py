@@ -14,8 +14,6 @@ from swarm.content.transcripts import MAX_TAIL_CHARS
 from swarm.executors.tracebacks import mask_text
 from swarm.functions.interpreter import Streams
 
-__all__: list[str] = []
-
 #: This leaves room for the masks, and for the line that says how much is missing.
 MAX_KEPT_BYTES: Final = MAX_OUTPUT_CHARS // 2
 PIPE_BYTES: Final = 1024 * 1024

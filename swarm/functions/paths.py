@@ -17,8 +17,6 @@ from swarm.errors import MalformedInput
 from swarm.functions.messages import Privacy
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 
 def sign_arguments(function: str, arguments: bytes) -> str | None:
     """Return the signature of a call, or None if this user cannot have a key."""

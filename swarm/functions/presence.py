@@ -21,8 +21,6 @@ from swarm.functions.process import ChildProcess
 from swarm.model import JobId
 from swarm.wire.workers import ONE_CORE, Resources
 
-__all__: list[str] = []
-
 #: The longest time for which a worker takes no tasks after it has interrupted one.
 INTERRUPTED_WAIT_S: Final = 10.0
 

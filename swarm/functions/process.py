@@ -26,8 +26,6 @@ from swarm.process.frames import LENGTHS, encode_frame
 from swarm.process.platform import SIGNAL_BASE, read_resident_bytes
 from swarm.process.portable import HANGUP_SIGNAL
 
-__all__: list[str] = []
-
 RECEIVE_BYTES: Final = 1024 * 1024
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024

@@ -24,8 +24,6 @@ from typing import Final
 from swarm.content.environment import SYSTEM_PATH, UNKNOWN_PROGRAM
 from swarm.functions.wrappers import SCRIPT_SUFFIXES
 
-__all__: list[str] = []
-
 _WORD: Final = re.compile(r"[\w./][\w./+-]*")
 _COMMENT: Final = re.compile(r"^[ \t]*#(?!!).*", re.MULTILINE)
 PYTHON: Final = re.compile(r"python[\d.]*")

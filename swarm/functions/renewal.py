@@ -26,8 +26,6 @@ from swarm.functions.unshared import read_mounts
 from swarm.functions.view import View
 from swarm.process.platform import AUTOGROUP_INTERVAL_S, SIGNAL_BASE, is_fork_safe, lower_priority, set_session_niceness
 
-__all__: list[str] = []
-
 #: The worker sets this for a sandbox that needs a keeper.
 RENEWABLE_VARIABLE: Final = "SWARM_RENEWABLE"
 #: pandas loads PyArrow, whose allocator would start a thread. The forks of a standard pool lack that too.

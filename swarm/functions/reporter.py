@@ -53,8 +53,6 @@ from swarm.functions.wrappers import (
     watch_method,
 )
 
-__all__: list[str] = []
-
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
 #: Beyond this, the missing files of a directory are reported as one pattern.
 MAX_PER_DIRECTORY: Final = 5

@@ -14,8 +14,6 @@ from swarm.process.platform import count_cores, count_gpus, read_memory_limit
 from swarm.wire import MAX_SLOTS
 from swarm.wire.workers import NO_RESOURCES, Resources
 
-__all__: list[str] = []
-
 
 @attrs.frozen(kw_only=True)
 class Machine:

@@ -8,8 +8,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-__all__: list[str] = []
-
 #: Another version of Python needs its own build of the compiled ones.
 PURE_MODULES: Final = ("attr", "attrs", "cloudpickle", "swarm", "typing_extensions")
 COMPILED_MODULES: Final = ("msgspec", "orjson")

@@ -35,8 +35,6 @@ from swarm.functions.file_recorder import PATH, UNAUDITED, Commands, FileRecorde
 from swarm.functions.inputs import Arguments, Inputs
 from swarm.functions.wrappers import replace_everywhere
 
-__all__: list[str] = []
-
 _Uses = dict[Use, set[str]]
 _FindOriginal = Callable[[str], Stored | None]
 

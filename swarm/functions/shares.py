@@ -8,8 +8,6 @@ from swarm.executors.base import TaskDeferred
 from swarm.functions.children import MAX_WAIT_S
 from swarm.functions.presence import get_activity
 
-__all__: list[str] = []
-
 
 class JobCore:
     """A context in which a call has one of its job's cores. It raises ``TaskDeferred`` if those stay busy."""

@@ -14,8 +14,6 @@ from pathlib import Path
 from types import CodeType
 from typing import Any, Final, TypeGuard
 
-__all__: list[str] = []
-
 #: The names through which Python, argparse and optparse read the command line.
 ARGUMENT_READERS: Final = frozenset({"argv", "parse_args", "parse_known_args"})
 #: The version of a function whose source is not available.

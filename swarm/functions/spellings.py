@@ -10,8 +10,6 @@ from typing import Final
 from swarm.content.layout import SNAPSHOT_LAYER, UPPER_LAYER
 from swarm.formatting.file_names import fold
 
-__all__: list[str] = []
-
 _MAX_DIRECTORIES: Final = 1000
 
 

@@ -19,8 +19,6 @@ from swarm.functions.imports import Module, find_spec, identify, list_modules
 from swarm.functions.source import digest_file
 from swarm.functions.state import SEPARATOR
 
-__all__: list[str] = []
-
 #: The stamp of each module, by name.
 Stamps = dict[str, str]
 #: The number of differences that a result names.

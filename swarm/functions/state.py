@@ -20,8 +20,6 @@ from typing import Any, Final
 from swarm.content.locations import name_module
 from swarm.functions.source import walk_code
 
-__all__: list[str] = []
-
 SEPARATOR: Final = ":"
 #: Only the start of a large value is compared.
 _MAX_PARTS: Final = 10_000

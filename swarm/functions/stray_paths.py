@@ -12,8 +12,6 @@ from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS
 
-__all__: list[str] = []
-
 _EVENTS: Final = FILE_EVENTS | COMMAND_EVENTS
 STRAY_HINT: Final = (
     "If the program cannot use relative paths, the host's administrator must allow user namespaces; "

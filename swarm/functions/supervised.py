@@ -38,8 +38,6 @@ from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.view import View
 from swarm.functions.wrappers import Announcer, Wrapper, get_package, hide_frame, is_library, iter_frames
 
-__all__: list[str] = []
-
 #: Python looks for modules and their source with these. It does without the script, which workers do not have.
 _CODE_SEARCHES: Final = (
     (FileFinder, "find_spec"),

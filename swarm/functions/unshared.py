@@ -15,8 +15,6 @@ from typing import Final
 from swarm.content.layout import RESERVED_PATHS, Layout, find_root
 from swarm.functions.file_events import UNOBSERVED
 
-__all__: list[str] = []
-
 #: The variables that move temporary files and libraries' caches.
 SCRATCH_VARIABLE: Final = re.compile(r"TMPDIR|MPLCONFIGDIR|HF_HOME|TORCH_HOME|\w+_CACHE(_DIR|_HOME|_PATH)?")
 #: With more files than this, a routine search looks only for new names.

@@ -50,8 +50,6 @@ from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
 from swarm.process.retention import delete_tree
 
-__all__: list[str] = []
-
 #: The upper layer is listed after every call, so a process is replaced once that has so many entries.
 _MAX_UPPER_ENTRIES: Final = 1500
 _MAX_REPORTED: Final = 100

@@ -22,8 +22,6 @@ from swarm.functions.presence import Activity, get_activity
 from swarm.functions.process import ChildProcess
 from swarm.process.platform import confine_to_cpus
 
-__all__: list[str] = []
-
 CHECK_INTERVAL_S: Final = 0.2
 #: Without limits, the measurements are only shown.
 DISPLAY_INTERVAL_S: Final = 1.0

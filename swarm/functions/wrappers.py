@@ -14,8 +14,6 @@ from collections.abc import Callable, Collection, Iterator
 from types import FrameType, MethodType
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: A word of a shell's command, and the operator that redirects output to it.
 SHELL_WORD: Final = re.compile(r"""(?:(>>?) *)?('[^']+'|"[^"]+"|[^\s'"=<>|;&()]+)""")
 SCRIPT_SUFFIXES: Final = (".jl", ".js", ".m", ".pl", ".py", ".r", ".sh")

@@ -4,5 +4,3 @@ The line (``line``) downloads a script from the root, and checks its digest. Tha
 has the digests of Python and of the root's wheel, and the wheel has those of all other packages (``worker.txt``,
 ``build.txt`` and ``uv.txt``). The script runs ``install`` from the wheel, and then ``swarm.cli.worker.installed``.
 """
-
-__all__: list[str] = []

@@ -28,8 +28,6 @@ import zipfile
 from pathlib import Path
 from typing import Final
 
-__all__: list[str] = []
-
 #: These have no wheels, but need no compiler.
 SOURCE_PACKAGES: Final = ("python-baseconv", "varint")
 _IS_WINDOWS: Final = os.name == "nt"

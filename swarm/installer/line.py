@@ -11,8 +11,6 @@ from typing import Final
 
 from swarm.formatting import shell
 
-__all__: list[str] = []
-
 #: The root signs each script with the swarm's key, so that a worker can suggest a line that it got over plain HTTP.
 SIGNATURE_HEADER: Final = "Swarm-Signature"
 _SIGNATURE_CONTEXT: Final = b"task-swarm installer\0"

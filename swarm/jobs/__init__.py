@@ -2,5 +2,3 @@
 
 It may import ``swarm.client`` and the lower layers.
 """
-
-__all__: list[str] = []

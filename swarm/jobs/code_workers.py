@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import JobView
 
-__all__: list[str] = []
-
 ACCEPT_HINT: Final = "a worker's owner can restart it with --accept-code"
 
 

@@ -6,8 +6,6 @@ from typing import Final
 
 from swarm.jobs.option_types import Kind, Option, Part
 
-__all__: list[str] = []
-
 
 def _parse_amount(text: str) -> int:
     from swarm.eth.amounts import parse_wei

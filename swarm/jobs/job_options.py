@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from swarm.model import Settle
     from swarm.wire import AcceptedBy, Submission
 
-__all__: list[str] = []
-
 MAX_NAME_CHARS: Final = 64
 #: The declaration of each field of ``JobOptions``.
 _DECLARATIONS: Final[Mapping[str, Option]] = {

@@ -14,8 +14,6 @@ from typing import IO, Final
 from swarm.errors import SwarmError
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 POLL_INTERVAL_S: Final = 0.05
 
 

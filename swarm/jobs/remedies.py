@@ -8,8 +8,6 @@ from collections.abc import Callable
 from swarm.formatting import shell
 from swarm.wire import Response
 
-__all__: list[str] = []
-
 
 class RemedyStep(Response, frozen=True):
     """The arguments of a ``swarm`` command, or job options with their values. Without values, the user chooses."""

@@ -10,8 +10,6 @@ from msgspec.structs import force_setattr
 from swarm.jobs.remedies import Remedy, format_remedy
 from swarm.wire import JobView, Response
 
-__all__: list[str] = []
-
 #: The code of the doubt about a report that was built without reading the job's results.
 UNCHECKED: Final = "unchecked"
 

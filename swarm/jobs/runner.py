@@ -23,8 +23,6 @@ from swarm.wire.base import EXPOSURE_WARNING
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: The longest that a program which is ending waits for the root to cancel its job.
 CANCEL_TIMEOUT_S: Final = 2.0
 

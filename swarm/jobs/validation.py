@@ -16,8 +16,6 @@ from swarm.formatting import shell
 from swarm.jobs.limits import check_limit
 from swarm.jobs.option_types import Kind, Option
 
-__all__: list[str] = []
-
 #: Where the values come from. It decides how errors name options, and only the command line may name files.
 Interface = Literal["command line", "python", "form"]
 

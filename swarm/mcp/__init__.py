@@ -2,5 +2,3 @@
 
 It may import any part of ``swarm`` except ``cli``. Only ``server`` imports the optional ``mcp`` package.
 """
-
-__all__: list[str] = []

@@ -15,8 +15,6 @@ import orjson
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 #: What clients that send every argument put in those that were not chosen.
 _ABSENT: Final = (None, "", "null", ["null"])
 

@@ -23,8 +23,6 @@ from swarm.mcp.policy import is_mcp_job
 from swarm.model import Settle, Status
 from swarm.wire import JobView, Submission
 
-__all__: list[str] = []
-
 #: Sitemaps earn a reward, but do not count as pages.
 SITEMAPS_PER_JOB: Final = 100
 #: The longest lease, during which a cancelled task can still earn its reward.

@@ -14,8 +14,6 @@ from swarm.errors import SwarmError
 from swarm.local import LocalClient
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: Long enough for a model to read a response and make its next call.
 IDLE_S: Final = 30.0
 

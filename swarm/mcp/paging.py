@@ -14,8 +14,6 @@ import orjson
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 #: About 5,000 tokens. Clients commonly truncate or reject a response of more than 10,000 to 25,000.
 MAX_PART_BYTES: Final = 20_000
 #: JSON takes up to six bytes for a control character.

@@ -13,15 +13,14 @@ import attrs
 
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Kind, Option
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.errors import MalformedInput
+from swarm.jobs.option_types import Kind, Option
 from swarm.web.capture import HostUnreachable
 from swarm.web.guard import Guard
 from swarm.web.transfer import host_and_port
 from swarm.wire import JobView
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
-
-__all__: list[str] = []
 
 # The options that a model may set. None of them names a file or another job, sends credentials, clicks a button or
 # turns off a guard.

@@ -22,8 +22,6 @@ from swarm.mcp.policy import CRAWL_OPTIONS
 from swarm.model import TERMINAL, Status
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: Messages quote URLs and errors that a site controls.
 MAX_MESSAGE_CHARS: Final = 600
 MAX_MESSAGES: Final = 10

@@ -23,8 +23,6 @@ from swarm.mcp.policy import CRAWL_OPTIONS, FIELD_OPTIONS, RENDER_OPTIONS, Polic
 from swarm.mcp.results import shorten
 from swarm.mcp.tools import MAX_WAIT_S, Tools
 
-__all__: list[str] = []
-
 INSTRUCTIONS: Final = """\
 Read web pages, and crawl sites for text or structured data. For one page, use read_page. For a site, test the fields \
 with try_fields, call start_job, wait with get_status, then read get_rows. If "complete" is false, tell the user what \

@@ -24,8 +24,6 @@ from swarm.mcp.results import JobRows, count_finished, explain_wait, load_rows
 from swarm.model import Status
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: Clients commonly give up on a call after 60 seconds.
 MAX_WAIT_S: Final = 45
 POLL_INTERVAL_S: Final = 0.2

@@ -11,8 +11,6 @@ from swarm.errors import ConfigurationError
 from swarm.net.interfaces import OwnAddresses, list_addresses
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["Bind", "is_loopback_only", "parse_bind"]
-
 ALL_IPV4: Final = "0.0.0.0"  # noqa: S104 -- bound only on request
 ALL_IPV6: Final = "::"
 

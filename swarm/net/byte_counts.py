@@ -11,8 +11,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 
 @attrs.define
 class ByteCounter:

@@ -13,8 +13,6 @@ from urllib.parse import urlsplit
 from swarm.net.interfaces import Scope, get_host_scope
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["PLAIN", "plain_hint", "speaks_plain_http", "trust_certificates", "write_ca_bundle"]
-
 #: The error message when ``speaks_plain_http`` is true.
 PLAIN: Final = "the server uses plain HTTP, not HTTPS"
 #: OpenSSL's errors for a response that is not TLS. The second is used from version 3.2.

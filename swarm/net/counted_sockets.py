@@ -11,8 +11,6 @@ import trio
 
 from swarm.net.byte_counts import COUNTER, ByteCounter
 
-__all__: list[str] = []
-
 
 @contextlib.asynccontextmanager
 async def count_bytes(counter: ByteCounter | None) -> AsyncIterator[None]:

@@ -20,8 +20,6 @@ from swarm.net.error_text import is_network_error, is_timeout
 from swarm.net.interfaces import ELSEWHERE, IpAddress, Scope, find_source_address, get_scope, is_public
 from swarm.net.proxy import find_proxy
 
-__all__: list[str] = []
-
 #: Enough for one retransmission of the first packet.
 CONNECT_TIMEOUT_S: Final = 2.0
 _CARRIER_NAT: Final = IPv4Network("100.64.0.0/10")

@@ -11,8 +11,6 @@ from typing import Final
 from swarm.net.certificates import PLAIN, speaks_plain_http
 from swarm.process.portable import describe_errno
 
-__all__ = ["is_untrusted", "reason_of"]
-
 BODY_LIMIT_HINT: Final = (
     "raise the request size limit of the proxy in front of the root (client_max_body_size in nginx)"
 )

@@ -22,8 +22,6 @@ from swarm.process.portable import call_after_fork
 if TYPE_CHECKING:
     import httpx
 
-__all__: list[str] = []
-
 CreateClient = Callable[[], "httpx.Client"]
 OnConnect = Callable[[socket.socket], object]
 

@@ -9,8 +9,6 @@ from typing import Final
 
 from swarm.urls.canonical import is_this_machine
 
-__all__: list[str] = []
-
 IpAddress = IPv4Address | IPv6Address
 
 #: IPv6 addresses that are not routed on the internet (RFC 4193).

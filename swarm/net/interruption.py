@@ -15,8 +15,6 @@ from typing import Final, Self, TypeVar
 
 from swarm.errors import ClosedError
 
-__all__: list[str] = []
-
 #: Looking up a name and connecting cannot be interrupted. A thread that is blocked there exits later, by itself.
 JOIN_TIMEOUT_S: Final = 1.0
 

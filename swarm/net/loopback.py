@@ -16,8 +16,6 @@ import httpx
 
 from swarm.process.portable import is_readable
 
-__all__: list[str] = []
-
 _READ_BYTES: Final = 8 * 1024 * 1024
 _STREAMED_BYTES: Final = 64 * 1024
 #: As in httpx. A server could close an older connection just when a request is sent.

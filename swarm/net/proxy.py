@@ -17,8 +17,6 @@ import attrs
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import is_this_machine
 
-__all__: list[str] = []
-
 _PROXY_PORTS: Final = {"http": 80, "socks5": 1080}
 #: For the user name and for the password. RFC 1929 has one byte for each length.
 MAX_SOCKS_LOGIN_BYTES: Final = 255

@@ -13,8 +13,6 @@ import importlib.metadata
 from swarm.errors import ConfigurationError
 from swarm.process.extras import LIBP2P_VERSION, format_libp2p_install
 
-__all__ = ["LIBP2P_VERSION", "check_version"]
-
 
 def check_version(found: str) -> None:
     """Raise ``ConfigurationError`` unless this is the supported libp2p version."""

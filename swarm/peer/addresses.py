@@ -20,21 +20,11 @@ import attrs
 import ifaddr
 from cachetools import FIFOCache
 from libp2p.peer.id import ID
-from multiaddr import Multiaddr  # type: ignore[import-untyped]
+from multiaddr import Multiaddr
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.net.interfaces import IpAddress, is_assigned, is_public
 from swarm.process.portable import ignore_closed_connections
-
-__all__ = [
-    "AddressRule",
-    "Multiaddr",
-    "PeerAddress",
-    "expand_listen",
-    "networks_of",
-    "parse_address",
-    "parse_peer_id",
-]
 
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 

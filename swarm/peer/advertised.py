@@ -26,8 +26,6 @@ from swarm.peer.config import Advertised
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.urls.canonical import is_this_machine
 
-__all__ = ["DiscoveredSwarm", "discover_swarms", "parse_service", "service_of"]
-
 SERVICE: Final = "_task-swarm._tcp.local."
 #: The most roots to list, and the timeout for resolving each.
 MAX_DISCOVERED: Final = 64

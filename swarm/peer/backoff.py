@@ -12,8 +12,6 @@ from cachetools import FIFOCache
 
 from swarm.net.backoff import backoff_delay
 
-__all__: list[str] = []
-
 #: The most unreachable peers to track. The oldest failure is evicted first.
 MAX_TRACKED_PEERS: Final = 4096
 

@@ -32,8 +32,6 @@ from swarm.peer.addresses import parse_peer_id
 from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, WRITE_TIMEOUT_S, BlockServer, GetBlock, close_stream
 from swarm.peer.input_source import InputSource, NoInputs
 
-__all__ = ["Bitswap", "GetBlock"]
-
 log = structlog.get_logger(__name__)
 
 #: The limit for a peer with no outstanding requests, which may send only wants. 1,024 wants take 60 KiB.

@@ -19,8 +19,6 @@ from swarm.errors import UnreachableError
 from swarm.model import Cid
 from swarm.peer.bitswap import Bitswap
 
-__all__ = ["Finder"]
-
 log = structlog.get_logger(__name__)
 
 #: The number of recent sources to track, and of concurrent queries. A query costs 1 to 2 ms of CPU.

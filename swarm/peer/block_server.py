@@ -27,8 +27,6 @@ from swarm.model import Cid
 from swarm.peer.input_source import InputSource, NoInputs
 from swarm.process.logs import LineBudget
 
-__all__ = ["PROTOCOLS", "BlockServer", "GetBlock", "close_stream"]
-
 log = structlog.get_logger(__name__)
 
 GetBlock = Callable[[Cid], Awaitable[bytes | None]]

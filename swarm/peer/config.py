@@ -14,8 +14,6 @@ from swarm.errors import ConfigurationError
 if TYPE_CHECKING:
     import trio
 
-__all__ = ["Advertised", "PeerConfig"]
-
 SEED_BYTES: Final = 32
 
 #: Opens a byte stream to the root with this peer ID, through its API.

@@ -18,10 +18,11 @@ from libp2p.abc import INetConn, INetStream, INetwork, INotifee
 from libp2p.host.basic_host import BasicHost
 from libp2p.network.exceptions import SwarmException
 from libp2p.peer.peerstore import PeerStoreError
+from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
 from swarm.net.backoff import backoff
-from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
+from swarm.peer.addresses import AddressRule, parse_address, parse_peer_id
 from swarm.peer.backoff import PeerBackoff
 from swarm.peer.known import KnownPeers
 from swarm.peer.origins import Origins
@@ -30,8 +31,6 @@ from swarm.peer.private_ips import MAX_PEERS, fetch_private_ips
 from swarm.peer.reputation import MALFORMED, Reputation
 from swarm.process.logs import LineBudget
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
-
-__all__ = ["Dialer"]
 
 log = structlog.get_logger(__name__)
 

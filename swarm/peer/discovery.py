@@ -23,18 +23,17 @@ import trio
 from libp2p.abc import INetConn
 from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
+from multiaddr import Multiaddr
 
 from swarm.content.cid import parse_cid
 from swarm.errors import MalformedInput
 from swarm.model import Cid
-from swarm.peer.addresses import Multiaddr, parse_peer_id
+from swarm.peer.addresses import parse_peer_id
 from swarm.peer.dialer import Dialer
 from swarm.peer.patches.dht import HardenedDht, speaks_dht
 from swarm.peer.provided import Provided
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root, latest_of
 from swarm.wire.network import DHT
-
-__all__ = ["Rendezvous", "key_of_digest", "key_of_tag"]
 
 log = structlog.get_logger(__name__)
 

@@ -22,8 +22,6 @@ from swarm.errors import MalformedInput
 from swarm.peer.addresses import parse_peer_id
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement, decode
 
-__all__ = ["CHANNEL_CAPACITY", "Gossip", "ReplayWindow"]
-
 log = structlog.get_logger(__name__)
 
 #: The buffer size: 13 s of announcements at 20 per second. Older offers are useless.

@@ -28,8 +28,6 @@ from swarm.peer.patches.host import get_swarm
 from swarm.peer.patches.relay import CIRCUIT_S, RelayClient
 from swarm.wire.network import DHT
 
-__all__: list[str] = []
-
 log = structlog.get_logger(__name__)
 
 #: A worker may fail this many times, and after that once per interval.

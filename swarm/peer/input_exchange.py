@@ -21,8 +21,6 @@ from swarm.peer.input_source import InputSource
 from swarm.protocol.inputs import Availability, Permit
 from swarm.wire import decode, encode
 
-__all__: list[str] = []
-
 PROTOCOL: Final = TProtocol("/task-swarm/inputs/1.0.0")
 #: Enough for the bitmap of a file with ``MAX_DAG_BLOCKS`` blocks.
 MAX_MESSAGE_BYTES: Final = 16 * 1024

@@ -7,8 +7,6 @@ from typing import Protocol
 from swarm.model import Cid
 from swarm.protocol.inputs import Availability, Permit
 
-__all__: list[str] = []
-
 
 class InputSource(Protocol):
     """The inputs that a peer serves."""

@@ -19,8 +19,6 @@ from msgspec import Meta
 from swarm.errors import MalformedInput
 from swarm.wire import MultiaddrText, PeerIdText, decode
 
-__all__ = ["KnownPeer", "KnownPeers"]
-
 log = structlog.get_logger(__name__)
 
 #: Enough to rejoin, in a file of at most about 100 KiB. The least recently seen peer is evicted first.

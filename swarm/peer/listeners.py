@@ -7,11 +7,10 @@ from collections.abc import Sequence
 from typing import Final
 
 import trio
+from multiaddr import Multiaddr
 
 from swarm.net.interfaces import OwnAddresses
-from swarm.peer.addresses import Multiaddr, expand_listen, parse_address
-
-__all__: list[str] = []
+from swarm.peer.addresses import expand_listen, parse_address
 
 CHECK_INTERVAL_S: Final = 5.0
 

@@ -28,8 +28,6 @@ from swarm.peer.advertised import service_of
 from swarm.peer.config import Advertised, PeerConfig
 from swarm.peer.dialer import Dialer
 
-__all__ = ["SERVICE", "encode_txt", "parse_txt", "run_mdns", "scope_of"]
-
 log = structlog.get_logger(__name__)
 
 T = TypeVar("T")

@@ -26,8 +26,9 @@ from swarm.errors import ClosedError, ConfigurationError, MalformedInput
 from swarm.model import Cid
 from swarm.net.backoff import backoff
 from swarm.peer.addresses import AddressRule, is_reachable, list_public_ips, networks_of, parse_address, parse_peer_id
-from swarm.peer.bitswap import Bitswap, GetBlock
+from swarm.peer.bitswap import Bitswap
 from swarm.peer.block_finder import Finder
+from swarm.peer.block_server import GetBlock
 from swarm.peer.config import PeerConfig
 from swarm.peer.dialer import Dialer
 from swarm.peer.discovery import Rendezvous
@@ -55,8 +56,6 @@ from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus  # installed with libp2p; its stubs shadow trio's
-
-__all__ = ["Peer", "PeerConfig", "open_peer"]
 
 log = structlog.get_logger(__name__)
 

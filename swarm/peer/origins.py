@@ -9,8 +9,6 @@ from cachetools import LRUCache
 
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, MDNS
 
-__all__: list[str] = []
-
 #: More than a root's connections. Discovery also returns peers that are never dialled.
 MAX_PEERS: Final = 4096
 

@@ -25,8 +25,6 @@ from swarm.peer.block_server import close_stream
 from swarm.peer.patches.host import get_swarm
 from swarm.wire import PeerIdText, decode, encode
 
-__all__: list[str] = []
-
 log = structlog.get_logger(__name__)
 
 PROTOCOL: Final = TProtocol("/task-swarm/private-ips/1.0.0")

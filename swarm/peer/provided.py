@@ -13,8 +13,6 @@ import trio
 
 from swarm.model import Cid
 
-__all__ = ["MAX_PROVIDED", "REFRESH_INTERVAL_S", "Provided"]
-
 #: At one CID every five seconds, a full pass takes 22 minutes and ends before the first refresh is due.
 MAX_PROVIDED: Final = 256
 #: Well within ``patches.dht.PROVIDER_TTL_S``, which is 30 minutes. Kubo retains records for longer.

@@ -19,8 +19,6 @@ from libp2p.security.pnet.psk_conn import PskConn
 
 from swarm.errors import ConfigurationError, MalformedInput
 
-__all__ = ["NONCE_BYTES", "hsalsa20", "patch_psk", "read_swarm_key", "xsalsa20"]
-
 NONCE_BYTES: Final = 24
 _CONSTANTS: Final = struct.unpack("<4I", b"expand 32-byte k")
 _MASK: Final = 0xFFFFFFFF

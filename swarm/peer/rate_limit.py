@@ -8,8 +8,6 @@ from libp2p.peer.id import ID
 
 from swarm.net.token_bucket import TokenBuckets
 
-__all__ = ["PeerRateLimiter"]
-
 #: The least recently active peer is evicted first, which resets its bucket.
 MAX_TRACKED_PEERS: Final = 4096
 

@@ -12,8 +12,6 @@ from typing import Final
 import attrs
 from cachetools import FIFOCache
 
-__all__ = ["FADE_PER_S", "LIMIT", "MALFORMED", "UNWANTED", "Reputation"]
-
 #: The penalty for a protocol violation, such as a malformed RPC, an invalid signature or an oversized block.
 MALFORMED: Final = 20.0
 #: The penalty for a message that fails validation. An honest peer that learns of a new root first may relay 20 per

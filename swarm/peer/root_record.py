@@ -25,8 +25,6 @@ from msgspec import Meta
 from swarm.protocol.signing import peer_id_from_seed, sign
 from swarm.wire import MAX_ROOT_URL_CHARS
 
-__all__ = ["RootLocation", "RootRecord", "key_of_root", "latest_of"]
-
 log = structlog.get_logger(__name__)
 
 #: A root republishes its record every five minutes.

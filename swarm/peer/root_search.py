@@ -9,8 +9,6 @@ from swarm.peer.config import PeerConfig
 from swarm.peer.node import open_peer
 from swarm.peer.root_record import RootLocation
 
-__all__ = ["search_root"]
-
 #: Live peers respond within two seconds, but some known peers will be offline.
 SEARCH_TIMEOUT_S: Final = 15.0
 

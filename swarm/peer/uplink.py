@@ -15,11 +15,12 @@ from libp2p.host.basic_host import BasicHost
 from libp2p.identity.identify.identify import ID as IDENTIFY_PROTOCOL
 from libp2p.identity.identify.pb.identify_pb2 import Identify
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
+from multiaddr import Multiaddr
 
 from swarm.errors import SwarmError
 from swarm.net.backoff import backoff
 from swarm.net.interfaces import IpAddress
-from swarm.peer.addresses import AddressRule, Multiaddr, parse_address, parse_peer_id
+from swarm.peer.addresses import AddressRule, parse_address, parse_peer_id
 from swarm.peer.config import OpenTunnel
 from swarm.peer.dialer import Dialer
 from swarm.peer.hole_punching import HolePuncher
@@ -29,8 +30,6 @@ from swarm.peer.patches.tcp import wrap_tunnel
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
-
-__all__: list[str] = []
 
 log = structlog.get_logger(__name__)
 

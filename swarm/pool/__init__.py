@@ -2,5 +2,3 @@
 
 The worker's side is ``swarm.functions``. The drop-ins of ``swarm.dropin`` are built on this package.
 """
-
-__all__: list[str] = []

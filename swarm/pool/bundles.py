@@ -32,8 +32,6 @@ from swarm.functions.distributions import SITE_DIRECTORIES, list_installed
 from swarm.model import Reason, Status
 from swarm.pool.notices import Notices
 
-__all__: list[str] = []
-
 _MAX_LISTED_FILES: Final = 5
 _MAX_REMEMBERED: Final = 10_000
 #: The limits on what workers' reports can cost: versions of the bundle, and processor time for comparisons.

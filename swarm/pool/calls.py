@@ -23,8 +23,6 @@ from swarm.pool.log import POOL_LOG
 from swarm.pool.routes import Route
 from swarm.wire import MAX_TASK_BYTES
 
-__all__: list[str] = []
-
 #: Every task repeats the initializer, so larger arguments of it are uploaded once.
 MAX_INLINE_INITARGS_BYTES: Final = 256
 #: The most that a task takes beside its arguments and files.

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.client import Client
 
-__all__: list[str] = []
-
 F = TypeVar("F", bound=CallFuture[Any])
 
 MIN_POLL_INTERVAL_S: Final = 0.05

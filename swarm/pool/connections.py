@@ -17,8 +17,6 @@ from swarm.process.lazy import lazy_function
 if TYPE_CHECKING:
     from swarm.local import LocalClient
 
-__all__: list[str] = []
-
 #: The time between warnings while the root is unavailable.
 WARNING_INTERVAL_S: Final = 300.0
 

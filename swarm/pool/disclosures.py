@@ -10,8 +10,6 @@ from typing import Final
 from swarm.process.retention import has_expired
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 
 class Disclosures:
     """The record for one scope, such as a program and its hosts. It has only digests, and expires like a journal."""

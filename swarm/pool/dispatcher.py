@@ -34,8 +34,6 @@ from swarm.pool.uploads import Blocks
 from swarm.process.idle import close_idle
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
-__all__: list[str] = []
-
 #: A batch fits in one request, so the root accepts or rejects it as a whole.
 MAX_BATCH_BYTES: Final = MAX_SUBMISSION_BYTES // 2
 #: A batch ends with this many calls whose arguments are large. Those above one block each get a thread.

@@ -26,8 +26,6 @@ from swarm.functions.exceptions import create_exception, list_imported_classes, 
 from swarm.model import Reason
 from swarm.stored_text import split_exception
 
-__all__: list[str] = []
-
 #: Generators and asyncio treat these as signals, not as errors.
 _SIGNALS: Final = (StopIteration, StopAsyncIteration)
 _OWN_ATTRIBUTES: Final = ("function", "task", "reason", "message", "type_name", "traceback", "hint")

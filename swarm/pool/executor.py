@@ -44,8 +44,6 @@ from swarm.wire import AcceptedBy
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 P = ParamSpec("P")
 T = TypeVar("T")
 

@@ -15,8 +15,6 @@ from swarm.pool.log import POOL_LOG
 if TYPE_CHECKING:
     from swarm.model import TaskId
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 #: The future was cancelled, or its callback called ``sys.exit()``, which would end only the pool's thread.

@@ -4,8 +4,6 @@ import logging
 import os
 from typing import Final
 
-__all__: list[str] = []
-
 POOL_LOG: Final = logging.getLogger("swarm.pool")
 _STDERR: Final = 2
 

@@ -11,8 +11,6 @@ from concurrent.futures import Future
 from contextlib import ExitStack
 from typing import Any, TypeVar
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from swarm.code.dependencies import Dependencies
     from swarm.pool.disclosures import Disclosures
 
-__all__: list[str] = []
-
 #: What a function has done, and the remedy.
 _TEXTS: Final = {
     Kind.MODULE: ("looked for modules that were not sent", "Name them in include=[...]."),

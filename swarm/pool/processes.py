@@ -9,8 +9,6 @@ from typing import Any, Final
 
 import attrs
 
-__all__: list[str] = []
-
 PROCESSES_VARIABLE: Final = "SWARM_PROCESSES"
 #: Under ``swarm python``, this has the function that returns the proxy for its broker.
 BROKER: Final[list[Callable[[], Any]]] = []

@@ -27,8 +27,6 @@ from swarm.pool.exceptions import ErrorBuilder
 from swarm.pool.futures import CallFuture, assign_id, fail, force_cancel, succeed
 from swarm.pool.log import POOL_LOG
 
-__all__: list[str] = []
-
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
 

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.pool.bundles import Bundle
 
-__all__: list[str] = []
-
 #: The time between checks while no worker could run a function.
 CHECK_INTERVAL_S: Final = 0.5
 

@@ -32,8 +32,6 @@ from swarm.functions.interpreter import start_interpreter
 from swarm.functions.launchers import EXIT_TIMEOUT_S, GRACEFUL, KILL_TIMEOUT_S
 from swarm.pool.log import POOL_LOG
 
-__all__: list[str] = []
-
 _PARENT_CHECK_INTERVAL_S: Final = 1.0
 _EXIT_CHECK_INTERVAL_S: Final = 0.1
 _MAX_MESSAGE_BYTES: Final = 65536

@@ -46,8 +46,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.local import LocalClient
 
-__all__: list[str] = []
-
 
 def get_connections() -> Any:
     """Return ``swarm.pool.connections``, or the proxy that replaces it under ``swarm python``."""

@@ -25,8 +25,6 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 DEFAULT_ATTEMPTS: Final = 3
 #: The time after which the pool asks again whether a function has workers of earlier releases.
 SUPPORT_LIFETIME_S: Final = 10.0

@@ -22,8 +22,6 @@ from swarm.wire import MAX_CONTENTS_PER_CALL
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 MAX_REMEMBERED_PARTS: Final = 10_000
 #: A request may have 4 MiB, which must leave room for the CIDs.
 MAX_REQUEST_BYTES: Final = 4_100_000

@@ -9,8 +9,6 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, Final, TypeVar
 
-__all__: list[str] = []
-
 T = TypeVar("T")
 
 #: A wait of 0 seconds means that the thread must not block, so one whose deadline has passed gets this.

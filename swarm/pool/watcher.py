@@ -23,8 +23,6 @@ from swarm.wire.workers import CALL_RETRIED, Stall
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: The worker does not have the function, its version or a label.
 _MISSING: Final = frozenset({RefusalCode.KIND_UNSUPPORTED, RefusalCode.REQUIRES_UNMET})
 #: Refusals that last until a person acts.

@@ -3,5 +3,3 @@
 ``swarm.formatting.secrets`` has the patterns that it shares with the masking of messages, and
 ``docs/reference/secrets.md`` has the rules.
 """
-
-__all__: list[str] = []

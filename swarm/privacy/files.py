@@ -16,8 +16,6 @@ from swarm.privacy import names, search
 from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets, read_text
 from swarm.process.platform import read_start_time_ns
 
-__all__: list[str] = []
-
 #: Every ``CACHEDIR.TAG`` starts with this.
 _CACHE_TAG: Final = b"Signature: 8a477f597d28d172789f06886806bc55"
 _READABLE_BY_OTHERS: Final = stat.S_IRGRP | stat.S_IROTH

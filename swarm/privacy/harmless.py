@@ -12,8 +12,6 @@ from swarm.formatting.secrets import is_sensitive_name
 from swarm.privacy.search import search_data
 from swarm.privacy.values import has_suspect_name, is_random, may_be_secret
 
-__all__: list[str] = []
-
 #: Bash exports a function as a variable with this prefix.
 FUNCTION_PREFIX: Final = "BASH_FUNC_"
 #: An absolute path, alone, in a list or in a compiler's option.

@@ -24,8 +24,6 @@ from swarm.privacy.names import check_private
 from swarm.privacy.search import search_data
 from swarm.privacy.values import is_doubtful, is_likely_secret, is_plain, is_random
 
-__all__: list[str] = []
-
 #: A shorter value would also occur by chance.
 MIN_SECRET_CHARS: Final = 8
 #: A larger file is not searched for passwords and tokens.

@@ -9,8 +9,6 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import is_credential_name, is_key_name
 
-__all__: list[str] = []
-
 CREDENTIALS: Final = "it may have credentials"
 ENVIRONMENT: Final = "it is a virtual environment"
 HIDDEN: Final = "it is hidden"

@@ -14,8 +14,6 @@ from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_se
 from swarm.privacy.search import list_items, search_data
 from swarm.privacy.values import has_suspect_name, is_doubtful, may_be_secret
 
-__all__: list[str] = []
-
 #: A text that only quotes a key's header goes on with a few characters and an ellipsis, or with prose.
 _WHOLE_KEY: Final = compile_lazily(
     rb"PRIVATE KEY(?: BLOCK)?-----(?:(?!-----).){0,5000}?[A-Za-z0-9+/]{40}"

@@ -13,8 +13,6 @@ from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import TOKEN_FORMATS, has_private_key
 from swarm.privacy.values import is_likely_secret, is_placeholder, is_random, is_word
 
-__all__: list[str] = []
-
 #: Values are recognised by their names only in this much of the data, because that search is slow.
 _CHUNK_BYTES: Final = 128 * 1024
 #: More than a token needs to be recognised.

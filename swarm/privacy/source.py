@@ -11,8 +11,6 @@ from collections.abc import Mapping
 from types import CellType, CodeType, FunctionType
 from typing import Final
 
-__all__: list[str] = []
-
 _MAX_VALUE_CHARS: Final = 200
 
 

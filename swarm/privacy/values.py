@@ -9,8 +9,6 @@ from typing import Final
 from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import ACCESS_TOKEN, is_sensitive_name
 
-__all__: list[str] = []
-
 _MIN_PASSWORD_CHARS: Final = 6
 #: A shorter value is more likely to be a token of a text.
 _MIN_TOKEN_CHARS: Final = 12

@@ -30,8 +30,6 @@ from swarm.privacy.known import INITIAL_VARIABLES, MIN_SECRET_CHARS, Setting, li
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.values import has_suspect_name, may_be_secret
 
-__all__: list[str] = []
-
 #: These describe a machine, a login or a batch job. A host that runs calls in place inherits all others.
 _LOGIN_PREFIXES: Final = (
     *("SLURM", "SRUN_", "PBS_", "SGE_", "LSB_", "LSF_", "OAR_", "FLUX_", "_CONDOR_", "PMI"),

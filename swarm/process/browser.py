@@ -10,8 +10,6 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 #: In order of preference. The headless shell needs half the CPU time of a full browser.
 _PROGRAMS: Final = (
     "chromium-headless-shell",

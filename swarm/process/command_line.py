@@ -20,8 +20,6 @@ from swarm.formatting.terminal import fit
 if TYPE_CHECKING:
     from swarm.process.settings import Declared
 
-__all__ = ["EXIT_USAGE", "Command", "print_error", "run", "setting_option"]
-
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 #: Section title → the names of its commands or parameters, in display order.
 HelpSections = Mapping[str, Sequence[str]]

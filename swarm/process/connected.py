@@ -11,8 +11,6 @@ import threading
 from collections.abc import Mapping, Sequence
 from typing import IO, Final
 
-__all__: list[str] = []
-
 _CHUNK_BYTES: Final = 256 * 1024
 
 

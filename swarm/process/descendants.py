@@ -18,8 +18,6 @@ from typing import Final
 
 from swarm.process.platform import read_fields
 
-__all__: list[str] = []
-
 #: Linux has ignored this limit since version 2.4.25.
 _RLIMIT_LOCKS: Final = 10
 #: Process IDs cannot go through a whole cycle in this time.

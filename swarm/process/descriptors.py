@@ -8,8 +8,6 @@ import sys
 if sys.platform != "win32":
     import resource
 
-__all__: list[str] = []
-
 
 def read_descriptor_limit() -> int | None:
     """Return the soft limit, if there is one."""

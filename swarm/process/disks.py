@@ -11,8 +11,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-__all__: list[str] = []
-
 NO_LOCK_ERRNOS: Final = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 _NETWORK_PREFIXES: Final = (
     *("9p", "afs", "autofs", "beegfs", "ceph", "cifs", "fuse"),

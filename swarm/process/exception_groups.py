@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import sys
 
-__all__ = ["leaf_exceptions", "single_exception"]
-
 
 def leaf_exceptions(group: BaseExceptionGroup[BaseException]) -> list[BaseException]:
     """Return the exceptions in a nested group, in order and without cancellations."""

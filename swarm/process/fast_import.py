@@ -10,8 +10,6 @@ from typing import Any, Final
 
 from swarm.formatting.terminal import escape_standard_streams
 
-__all__ = ["import_lean"]
-
 WSL_ADVICE: Final = "run this command in WSL: https://aka.ms/wsl"
 #: httpx imports the first two for its CLI and structlog for coloured tracebacks. We use neither feature. Without cffi,
 #: pycryptodome uses ctypes and does not load a C parser. structlog imports Twisted if Scrapy is installed.

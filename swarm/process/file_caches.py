@@ -6,8 +6,6 @@ import contextlib
 import os
 from collections.abc import Iterable
 
-__all__: list[str] = []
-
 
 def refresh_paths(paths: Iterable[bytes]) -> None:
     """Make this machine see the present state of some absolute paths, and of their directories. Nothing is changed."""

@@ -23,8 +23,6 @@ from typing import Final
 from swarm.process.platform import read_fields
 from swarm.process.reading import close_waiting
 
-__all__: list[str] = []
-
 #: By default, a survey of all processes stays valid for this multiple of the time that it took.
 _VALIDITY: Final = 20
 _SHARED_MAPPING: Final = re.compile(rb" r([w-])[x-]s \S+ \S+ (\d+) +(/.*)")

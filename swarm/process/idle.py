@@ -6,8 +6,6 @@ import os
 import threading
 from typing import Any, Final, NamedTuple
 
-__all__: list[str] = []
-
 IDLE_TIMEOUT_S: Final = 10.0
 
 

@@ -7,8 +7,6 @@ import signal
 import sys
 from typing import Final, NoReturn
 
-__all__: list[str] = []
-
 if sys.platform != "win32":
     _FORWARDED: Final = frozenset({signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGWINCH})
 #: By shell convention, this plus the signal's number is the exit code of a process that was killed.

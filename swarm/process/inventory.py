@@ -8,8 +8,6 @@ import os
 from pathlib import Path
 from typing import Final
 
-__all__: list[str] = []
-
 #: Every check reads this file, so it outlives those that are rarely used.
 COUNT_FILE: Final = ".file-count"
 

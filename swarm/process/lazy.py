@@ -15,8 +15,6 @@ from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
 
-__all__: list[str] = []
-
 _import_lock = threading.Lock()
 
 

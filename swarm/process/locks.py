@@ -13,8 +13,6 @@ from typing import IO, Any
 
 from swarm.process.disks import NO_LOCK_ERRNOS, open_local_directory
 
-__all__: list[str] = []
-
 
 def try_lock(file: IO[Any] | int, *, is_shared: bool = False) -> bool:
     """Lock an open file without waiting, and return whether that has succeeded.

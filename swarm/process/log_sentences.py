@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 #: A format string for each event name. Its fields are those of the event. An empty one omits the event.
 Sentences = Mapping[str, str]
 

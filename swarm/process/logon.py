@@ -32,8 +32,6 @@ from swarm.process.portable import lock_file
 from swarm.process.services import POLL_INTERVAL_S, RESTART_DELAY_S, Service
 from swarm.process.xdg import locate_default_data_home
 
-__all__: list[str] = []
-
 RUN_KEY: Final = r"Software\Microsoft\Windows\CurrentVersion\Run"
 #: Windows ignores a longer command in that key.
 MAX_COMMAND_CHARS: Final = 260

@@ -28,15 +28,6 @@ import structlog
 from swarm.formatting.terminal import escape_line, escape_text, unwrap
 from swarm.process.screen import Screen
 
-__all__ = [
-    "configure",
-    "configure_fallback",
-    "configure_unless_done",
-    "is_secret_name",
-    "quieten_libraries",
-    "working_on",
-]
-
 #: Minimum levels for noisy libraries. libp2p warns about every DHT request and dead peer, and its host, dialers,
 #: multiplexer and relay log every disconnect as an error. httpx logs every request. zeroconf warns with a traceback
 #: when an address disappears.

@@ -15,8 +15,6 @@ from typing import Final, NamedTuple
 
 from swarm.process.platform import count_mapped_pages, find_descriptor_path, list_shared_mappings
 
-__all__: list[str] = []
-
 # A recorder replaces the functions in modules' namespaces with slower wrappers, but not those in a tuple.
 _ORIGINALS: Final = (os.listdir, os.stat)
 _LAST_STANDARD: Final = 2

@@ -27,8 +27,6 @@ else:
     import fcntl
     import resource
 
-__all__: list[str] = []
-
 _IS_LINUX: Final = sys.platform == "linux"
 #: Linux accepts one unprivileged change to an autogroup per this interval, across the whole system.
 AUTOGROUP_INTERVAL_S: Final = 0.1

@@ -14,8 +14,6 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
-__all__: list[str] = []
-
 IS_WINDOWS: Final = sys.platform == "win32"
 
 if sys.platform == "win32":

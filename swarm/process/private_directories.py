@@ -15,8 +15,6 @@ from typing import Final
 from swarm.process import retention
 from swarm.process.locks import try_lock_path
 
-__all__: list[str] = []
-
 #: The subdirectory with a root's inputs. Its programs can send those again.
 INPUTS: Final = "inputs"
 _RUNS: Final = ".runs"

@@ -17,8 +17,6 @@ from typing import Any, BinaryIO, Final
 
 from swarm.process.open_files import list_open_files
 
-__all__: list[str] = []
-
 #: Linux's ``struct flock``, for a lock on a whole file.
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)
 

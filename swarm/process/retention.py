@@ -23,8 +23,6 @@ if sys.platform == "win32":
 else:
     import posix  # a recorder wraps the functions of os
 
-__all__: list[str] = []
-
 KEPT_S: Final = 7 * 24 * 3600
 LIMIT_VARIABLE: Final = "SWARM_JOURNAL_MB"
 #: The sections of the state directory to which the limit applies.

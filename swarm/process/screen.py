@@ -12,8 +12,6 @@ from typing import Final, TextIO, cast
 from swarm.formatting.terminal import EscapedStream, escape_line, escape_text, fit, measure_width, unwrap
 from swarm.process.portable import can_redraw
 
-__all__: list[str] = []
-
 _ERASE_LINE: Final = "\r\x1b[K"
 #: Room for the ``^C`` that a terminal echoes. A status line that wraps could not be erased.
 _MARGIN: Final = 3

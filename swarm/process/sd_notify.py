@@ -7,8 +7,6 @@ import socket
 import sys
 from contextlib import suppress
 
-__all__ = ["notify_ready"]
-
 
 def notify_ready() -> None:
     """Send ``READY=1`` to ``NOTIFY_SOCKET``, if it is set. See sd_notify(3)."""

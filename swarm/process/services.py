@@ -17,8 +17,6 @@ import attrs
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 
-__all__: list[str] = []
-
 RESTART_DELAY_S: Final = 10
 POLL_INTERVAL_S: Final = 0.2
 #: Where systemd divides the CPU among services and applications, the others have a weight of 100.

@@ -23,24 +23,6 @@ import attrs
 
 from swarm.errors import ConfigurationError
 
-__all__ = [
-    "ENVIRONMENT_PREFIX",
-    "Declared",
-    "bytes_size",
-    "choice",
-    "count",
-    "declared",
-    "directory",
-    "duration_s",
-    "fraction",
-    "load",
-    "nearest",
-    "number",
-    "setting",
-    "switch",
-    "text",
-]
-
 ENVIRONMENT_PREFIX: Final = "SWARM_"
 
 #: Environment variables of the client and the development tools, which belong to no section.

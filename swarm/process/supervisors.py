@@ -7,8 +7,6 @@ import sys
 
 from swarm.process.services import Launchd, Supervisor, Systemd
 
-__all__: list[str] = []
-
 
 def choose_supervisor(name: str) -> Supervisor:
     if sys.platform == "win32":

@@ -10,8 +10,6 @@ from collections.abc import Iterator
 
 import psutil
 
-__all__: list[str] = []
-
 
 @contextlib.contextmanager
 def handle_suspension() -> Iterator[None]:

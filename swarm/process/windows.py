@@ -25,8 +25,6 @@ import win32job
 import win32security
 import winerror
 
-__all__: list[str] = []
-
 #: A lock keeps other processes from reading its range, so it covers a byte far beyond the end of any file.
 _LOCK_OFFSET_HIGH: Final = 0x4000_0000
 #: Like root on Unix, these can read any file: the system, the administrators, and the alias of a file's owner.

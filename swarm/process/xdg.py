@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Final, Literal
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__: list[str] = []
-
 _Kind = Literal["cache", "config", "data", "state"]
 _DEFAULTS: Final = {"cache": "~/.cache", "config": "~/.config", "data": "~/.local/share", "state": "~/.local/state"}
 

@@ -4,7 +4,5 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__: list[str] = []
-
 #: A failover of the ledger could lose commits. The swarm still works, so ``swarm doctor`` only warns.
 UNSAFE_REPLICATION: Final = "ledger_replication"

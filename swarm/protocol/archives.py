@@ -31,8 +31,6 @@ from swarm.wire import (
     encode,
 )
 
-__all__: list[str] = []
-
 FORMAT_VERSION: Final = 1
 #: The digest of an empty task list.
 NO_TASKS: Final = bytes(32)

@@ -12,8 +12,6 @@ from swarm.formatting.counts import number_of
 from swarm.model import JobId
 from swarm.wire import Request, Response
 
-__all__ = ["DeliveryState", "DeliveryView", "Redelivery", "ScheduleOutput"]
-
 #: The ``strftime`` format of each placeholder in an output's name.
 PLACEHOLDERS: Final = {"{date}": "%Y-%m-%d", "{time}": "%Y-%m-%dT%H-%M-%S"}
 

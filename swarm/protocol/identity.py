@@ -32,19 +32,6 @@ from swarm.process.portable import (
 )
 from swarm.protocol.signing import address_of, peer_id_from_seed
 
-__all__ = [
-    "Identity",
-    "is_locked",
-    "load_identity",
-    "lock_directory",
-    "open_identity",
-    "parse_private_key",
-    "read_address",
-    "read_eth_key",
-    "read_private",
-    "write_private",
-]
-
 LOCK_FILE: Final = "lock"
 ETH_FILE: Final = "eth.key"
 PEER_FILE: Final = "peer.key"

@@ -13,8 +13,6 @@ from swarm.model import Cid
 from swarm.protocol.signing import sign, verify
 from swarm.wire import MAX_CONTENTS_PER_CALL, CidText, Count, Request, Response
 
-__all__: list[str] = []
-
 MAX_INPUT_BYTES: Final = trees.MAX_INPUT_BYTES
 
 #: A permit cannot be revoked, so it is short-lived. It must still outlast the differences between clocks.

@@ -23,8 +23,6 @@ from typing import Final
 
 from swarm.urls.canonical import canonical
 
-__all__: list[str] = []
-
 #: Marks a proof in the ``invite`` field of an enrolment. Invites never contain a dot.
 PROOF_PREFIX: Final = "local."
 SECRET_FILE: Final = "local.key"  # noqa: S105 -- a file name

@@ -22,8 +22,6 @@ import msgspec
 from swarm.errors import SwarmError
 from swarm.model import Address
 
-__all__: list[str] = []
-
 #: The longest socket path on macOS, which has the lowest limit.
 _MAX_PATH_BYTES: Final = 103
 

@@ -2,7 +2,5 @@
 
 from typing import Final
 
-__all__: list[str] = []
-
 #: Whole Unix seconds. ``Date`` comes from the system clock of the root or of a proxy, which can differ from this.
 LEDGER_TIME_HEADER: Final = "Swarm-Ledger-Time"

@@ -28,20 +28,6 @@ from swarm.model import Address, Wei
 from swarm.protocol.signing import DOMAIN_NAME, recover, sign, sign_digest, verify
 from swarm.wire import Acceptance, Completion, Receipt, decode
 
-__all__ = [
-    "MAX_RECEIPT_BYTES",
-    "Accepted",
-    "accept_by_chain_key",
-    "accept_by_swarm_key",
-    "acceptance_digest",
-    "accepted_work",
-    "check_completion",
-    "check_receipt",
-    "completion_digest",
-    "read_receipt",
-    "sign_completion",
-]
-
 #: A typical receipt is 1 kB.
 MAX_RECEIPT_BYTES: Final = 16 * 1024
 _COMPLETION_TYPE: Final = (

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["estimate_refetches"]
-
 #: Every page of a new worker is fetched again. This allows for about five new workers.
 FIRST_PAGES: Final = 100
 #: After that, one page in this many.

@@ -28,8 +28,6 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from swarm.net.certificates import WrongSwarmKey
 from swarm.protocol.signing import peer_id_from_seed, public_key_of
 
-__all__: list[str] = []
-
 _NOT_BEFORE: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 #: The date that means "no expiry" (RFC 5280 §4.1.2.5).
 _NOT_AFTER: Final = datetime.datetime(9999, 12, 31, 23, 59, 59, tzinfo=datetime.UTC)

@@ -11,19 +11,6 @@ from swarm.formatting.counts import number_of
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput
 from swarm.wire import JobView, NameText, Request, Response, Submission
 
-__all__ = [
-    "MAX_PARTS",
-    "SCHEDULE_NAME",
-    "SKIP_DESCRIPTIONS",
-    "AfterDowntime",
-    "NewSchedule",
-    "Overlap",
-    "RunView",
-    "ScheduleChange",
-    "SchedulePart",
-    "ScheduleView",
-]
-
 #: Descriptions of the ``RunView.reason`` values that are not errors.
 SKIP_DESCRIPTIONS: Final = {
     "overlap": "skipped: the previous run was still in progress",

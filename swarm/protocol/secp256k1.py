@@ -12,8 +12,6 @@ import functools
 from importlib.util import find_spec
 from typing import Any, Final
 
-__all__: list[str] = []
-
 _HAS_COINCURVE: Final = find_spec("coincurve") is not None
 
 

@@ -25,27 +25,6 @@ from swarm.eth.abi import address_word, checksummed, hash_domain, is_address, ke
 from swarm.protocol import secp256k1
 from swarm.wire import Enrolment, Settings, Signature, SignedSettings, decode
 
-__all__ = [
-    "MAX_SETTINGS_BYTES",
-    "JoinLink",
-    "address_of",
-    "check_enrolment",
-    "enrolment_digest",
-    "format_join_link",
-    "is_address",
-    "parse_join_link",
-    "peer_id_from_seed",
-    "peer_id_of",
-    "public_key_of",
-    "recover",
-    "sign",
-    "sign_digest",
-    "sign_enrolment",
-    "sign_settings",
-    "verify",
-    "verify_settings",
-]
-
 SEED_BYTES: Final = 32
 #: The size limit for a ``/settings`` response.
 MAX_SETTINGS_BYTES: Final = 64 * 1024

@@ -9,8 +9,6 @@ from msgspec import Meta
 from swarm.protocol.poll import IouText, SignedVoucher
 from swarm.wire import Count, Fence, Request, Response, TaskIdText
 
-__all__: list[str] = []
-
 #: Entries per list in one page. The ledger records a page in one transaction.
 MAX_PAGE_ENTRIES: Final = 250
 #: Workers keep an IOU for this long. It matters only if the root is restored from a backup that is older than it.

@@ -44,8 +44,6 @@ from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, NewTask, TaskView, enco
 from swarm.worker.leasing.lease_table import MAX_HELD
 from swarm.worker.leasing.reports import STALE
 
-__all__ = ["ApiQueue", "open_api_queue"]
-
 TIMEOUT_S: Final = 30.0
 #: Error codes that mean the delivery was lost. Any other error is raised.
 _LOST: Final = STALE | {RefusalCode.WRONG_STATUS, RefusalCode.NOT_FOUND}

@@ -28,8 +28,6 @@ from swarm.queue.port import (
 )
 from swarm.wire import NewTask
 
-__all__ = ["DeadTask", "MemoryQueue"]
-
 #: The deadline of a task that is not in flight.
 NEVER: Final = float("inf")
 

@@ -27,8 +27,6 @@ from swarm.model import TERMINAL, Status
 from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, KindText, NewTask, Request, Url, check_storable, decode
 from swarm.wire.tasks import URL_KINDS
 
-__all__ = ["DEFAULT_KIND", "MAX_MESSAGE_BYTES", "Message", "parse_lines", "parse_message"]
-
 DEFAULT_KIND: Final = "fetch"
 #: The largest task, plus space for ``id``, ``job`` and ``owner``.
 MAX_MESSAGE_BYTES: Final = MAX_TASK_BYTES + 1024

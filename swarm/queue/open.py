@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from swarm.queue.redis_link import RedisUrl
     from swarm.queue.redis_queue import RedisQueue
 
-__all__ = ["DEFAULT_NAME", "QUEUE_OPTIONS", "open_queue", "open_redis_queue", "option"]
-
 DEFAULT_NAME: Final = "swarm"
 #: The query parameters allowed in a Redis queue URL.
 QUEUE_OPTIONS: Final = ("queue", "visible", "deliveries", "front", "kind")

@@ -24,20 +24,6 @@ from swarm.net.backoff import backoff
 from swarm.queue.messages import parse_lines
 from swarm.wire import NewTask, encode
 
-__all__ = [
-    "MAX_DELIVERIES",
-    "VISIBLE_S",
-    "ClosingMixin",
-    "Delivery",
-    "Gate",
-    "Queue",
-    "QueueStats",
-    "as_task",
-    "export_line",
-    "lost",
-    "new_id",
-]
-
 #: The default visibility timeout, equal to the ledger's initial lease duration.
 VISIBLE_S: Final = 60.0
 #: The default number of attempts before a task becomes a dead letter.

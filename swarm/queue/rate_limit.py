@@ -26,8 +26,6 @@ from swarm.queue.redis_link import RedisUrl, TimeoutExecutor, connect, read_redi
 if TYPE_CHECKING:
     from redis.commands.core import Script
 
-__all__ = ["DEFAULT_PREFIX", "RedisRateLimiter", "TokenGrant", "TokenRequest", "open_rate_limiter"]
-
 DEFAULT_PREFIX: Final = "swarm:pace"
 #: The query parameters allowed in the URL.
 OPTIONS: Final = ("prefix",)

@@ -23,8 +23,6 @@ from swarm.process.settings import nearest
 if TYPE_CHECKING:
     from redis import Redis
 
-__all__ = ["RedisUrl", "TimeoutExecutor", "connect", "read_redis_url", "translate_errors"]
-
 SCHEMES: Final = frozenset({"redis", "rediss", "unix"})
 #: A round trip takes 0.1 ms locally, and 0.2 s across a continent.
 TIMEOUT_S: Final = 5.0

@@ -43,8 +43,6 @@ from swarm.wire import NewTask, encode
 if TYPE_CHECKING:
     from redis.commands.core import Script
 
-__all__ = ["DeadLetter", "RawDelivery", "RedisQueue"]
-
 log = structlog.get_logger()
 
 #: Tasks per script call. At 64 KiB each, this is far below Redis's input limit of 512 MB.

@@ -22,8 +22,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["ACK", "BURY", "EXTEND", "KEYS", "NACK", "POP", "PUSH", "REVIVE", "STATS"]
-
 #: The key suffixes that follow the inbox in each script's KEYS.
 KEYS: Final = ("fresh", "retry", "tasks", "about", "flight", "dead", "held", "kept", "totals")
 

@@ -25,10 +25,8 @@ from swarm.storage.disk_full import is_out_of_space
 from swarm.storage.index_file import IndexFile
 from swarm.storage.legacy_blocks import LegacyBlocks, check_not_in_use, write_block_file
 from swarm.storage.pack_index import PackIndex, batched
-from swarm.storage.pack_store import ABANDONED_AFTER_S, PackStore, check_block
+from swarm.storage.pack_store import ABANDONED_AFTER_S, PackStore
 from swarm.storage.packs import PACK_BYTES, PackDirectory
-
-__all__ = ["ABANDONED_AFTER_S", "BlockStore", "Capacity", "check_block"]
 
 log = structlog.get_logger()
 

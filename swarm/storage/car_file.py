@@ -16,8 +16,6 @@ from swarm.content.protobuf import MAX_VARINT_BYTES, read_varint
 from swarm.errors import ContentMismatch, InvalidArchive, MalformedInput, SwarmError
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 #: Holds the header's place until the root is known.
 _PLACEHOLDER: Final = bytes(len(encode_header(raw_cid(b""))))
 #: A CARv2 wraps a CARv1. It starts with this length-prefixed DAG-CBOR encoding of ``{"version": 2}``.

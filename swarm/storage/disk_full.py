@@ -10,8 +10,6 @@ from typing import Final
 
 from swarm.errors import StoreFull
 
-__all__: list[str] = []
-
 #: Errors for a full disk, an exceeded quota and a file size limit.
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 _SQLITE_ERRORS: Final = frozenset({"SQLITE_FULL", "SQLITE_IOERR_WRITE", "SQLITE_IOERR_SHMSIZE"})

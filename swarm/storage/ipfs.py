@@ -28,15 +28,12 @@ from swarm.net.error_text import BODY_LIMIT_HINT, reason_of
 from swarm.net.proxy import find_proxy
 from swarm.storage.kubo_rpc import (
     IMPORT_OPTIONS,
-    NOT_FOUND,
     import_batches,
     imported_count,
     is_not_found,
     rpc_url,
     shorten_tls,
 )
-
-__all__ = ["CODEC_NAMES", "NOT_FOUND", "IpfsUploader", "rpc_url"]
 
 #: The RPC's name for each codec.
 CODEC_NAMES: Final = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb"}

@@ -20,8 +20,6 @@ from swarm.net.http_clients import HttpClients
 from swarm.storage.kubo_rpc import NOT_FOUND, parse_rpc_address
 from swarm.urls.canonical import is_this_machine
 
-__all__: list[str] = []
-
 #: The time for a request apart from Kubo's search for a block.
 RESPONSE_TIMEOUT_S: Final = 30.0
 _TIMED_OUT: Final = "context deadline exceeded"

@@ -20,8 +20,6 @@ from typing import IO, Any, Final, NoReturn
 
 from swarm.errors import ConfigurationError, SwarmError
 
-__all__ = ["check_outfile", "clean_up_on_signals", "open_outfile", "translate_write_errors"]
-
 WRITE_BITS: Final = stat.S_IWUSR | stat.S_IWGRP | stat.S_IWOTH
 #: The mode of a new file, before the umask.
 NEW_MODE: Final = 0o666

@@ -14,8 +14,6 @@ from typing import Any, Final, TypeVar
 
 from swarm.errors import SwarmError
 
-__all__: list[str] = []
-
 #: The memory for each database. The operating system caches the rest of the file.
 CACHE_KIB: Final = 2 * 1024
 

@@ -16,8 +16,6 @@ from swarm.errors import ConfigurationError, StoreFull
 from swarm.model import Cid
 from swarm.storage import sqlite_file
 
-__all__ = ["SmallBlocks"]
-
 log = structlog.get_logger()
 
 SCHEMA_VERSION: Final = 1

@@ -11,8 +11,6 @@ from typing import Any, Literal
 from swarm.errors import StoreFull
 from swarm.process.portable import OPEN_EXACTLY
 
-__all__ = ["Statement", "open_file", "write"]
-
 #: A statement and the parameter rows to execute it with.
 Statement = tuple[str, Sequence[tuple[Any, ...]]]
 

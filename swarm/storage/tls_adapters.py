@@ -10,8 +10,6 @@ from requests.adapters import HTTPAdapter
 from swarm.net.certificates import LazyTrustContext
 from swarm.protocol.root_certificate import trust_swarm_key
 
-__all__: list[str] = []
-
 
 class SystemTrustAdapter(HTTPAdapter):
     """An adapter that trusts the system's CAs as well as those of ``requests``."""

@@ -20,8 +20,6 @@ import idna
 
 from swarm.errors import MalformedInput
 
-__all__ = ["MAX_URL_CHARACTERS", "canonical", "host_of", "is_same", "is_this_machine", "join_url", "with_scheme"]
-
 #: The length limit of ``swarm.wire.Url``.
 MAX_URL_CHARACTERS: Final = 4096
 BASIC_AUTHENTICATION: Final = "for Basic authentication, pass -H 'Authorization: Basic …' with USER:PASSWORD in base64"

@@ -9,8 +9,6 @@ import attrs
 from swarm.web.guard import Guard
 from swarm.web.signature import RequestSigner
 
-__all__: list[str] = []
-
 
 @attrs.frozen(kw_only=True)
 class SiteAccess:

@@ -13,8 +13,6 @@ from swarm.errors import ConfigurationError
 from swarm.model import AGENT
 from swarm.net.certificates import LazyTrustContext
 
-__all__ = ["trusted_cas", "user_agent"]
-
 _SWARM_AGENT: Final = re.compile(rf"{AGENT}/[\w.+-]+ \([ -'*-~]+\)", re.ASCII)
 #: Allows servers without secure renegotiation (RFC 5746), as browsers do. ``ssl`` has the constant from Python 3.12.
 #: The resulting prefix injection attack is harmless to a request without secrets.

@@ -13,8 +13,6 @@ from swarm.model import Reason
 from swarm.web.capture import TaskFailed
 from swarm.web.head import ProtocolError
 
-__all__: list[str] = []
-
 _MAX_LINE_BYTES: Final = 64 * 1024
 _CHUNK_HEADER: Final = re.compile(rb"([0-9A-Fa-f]{1,20})[ \t]*(?:;.*)?")
 

@@ -25,8 +25,6 @@ from swarm.process.platform import disable_delayed_ack
 from swarm.process.portable import CONNECTION_IN_PROGRESS
 from swarm.web.capture import HostUnreachable, MissingAddressFamily, TaskFailed
 
-__all__: list[str] = []
-
 #: The head start of each address over the next one (RFC 8305 §5).
 ATTEMPT_DELAY_S: Final = 0.25
 #: The typical size of a server's TLS handshake, mostly certificates. The ``ssl`` module does not report it.

@@ -18,8 +18,6 @@ from swarm.wire import MAX_COOKIE_AGE_S, Cookie
 if TYPE_CHECKING:
     from publicsuffixlist import PublicSuffixList
 
-__all__: list[str] = []
-
 #: The RFC's limits on a cookie's name and value together, and on the value of an attribute.
 MAX_PAIR_BYTES: Final = 4_096
 MAX_ATTRIBUTE_BYTES: Final = 1_024

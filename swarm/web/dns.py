@@ -13,8 +13,6 @@ import anyio.to_thread
 import attrs
 from cachetools import TTLCache
 
-__all__: list[str] = []
-
 #: ``getaddrinfo`` does not report TTLs. With this one, a task's last attempt sees a changed address.
 CACHE_TTL_S: Final = 30.0
 MAX_CACHED_HOSTS: Final = 10_000

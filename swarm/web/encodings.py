@@ -14,8 +14,6 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 
-__all__ = ["charset_of", "decode", "encoding_of", "python_name"]
-
 _BYTE_ORDER_MARKS: Final = (
     (b"\xef\xbb\xbf", "utf-8"),
     (b"\xff\xfe\x00\x00", "utf-32-le"),  # must precede the UTF-16 mark, which is its prefix

@@ -5,8 +5,6 @@ from __future__ import annotations
 from swarm.content.login import has_credentials
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 
 def has_secrets(request: RequestOptions | None) -> bool:
     """Check whether these options give a worker credentials for a site or a proxy."""

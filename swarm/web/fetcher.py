@@ -22,6 +22,7 @@ import trio
 from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
 from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable
+from swarm.net.proxy import proxy_of
 from swarm.urls.canonical import host_of
 from swarm.web.agent import is_swarm_agent, trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
@@ -32,7 +33,7 @@ from swarm.web.encodings import charset_of
 from swarm.web.gate import OPEN, Gate
 from swarm.web.guard import Guard
 from swarm.web.origins import OriginCache, OriginState, TdmFile
-from swarm.web.own_request import PLAIN, RequestBuilder, is_same_site, proxy_of
+from swarm.web.own_request import PLAIN, RequestBuilder, is_same_site
 from swarm.web.pool import ConnectionPool, open_pool
 from swarm.web.preferences import (
     TDM_FILE_PATH,

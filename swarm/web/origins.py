@@ -17,8 +17,6 @@ import trio
 from swarm.web.preferences import PathRules
 from swarm.web.robots import RobotsRules
 
-__all__: list[str] = []
-
 #: The size of the rules cache. A crawl rarely has more active origins.
 MAX_ORIGINS: Final = 1_000
 

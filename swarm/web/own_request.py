@@ -16,15 +16,13 @@ import msgspec
 
 from swarm.errors import MalformedInput
 from swarm.model import Reason
-from swarm.net.proxy import MAX_SOCKS_LOGIN_BYTES, proxy_of
+from swarm.net.proxy import proxy_of
 from swarm.urls.canonical import canonical, keep_spelling
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.transfer import Hop, RequestParts, origin_of
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
-
-__all__ = ["MAX_SOCKS_LOGIN_BYTES", "PLAIN", "RequestBuilder", "check_options", "proxy_of", "read_options"]
 
 #: The options of a plain GET.
 PLAIN: Final = RequestOptions()

@@ -10,8 +10,6 @@ import orjson
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 
 def read_query(query: str, name: str) -> str | None:
     """Return a parameter of a query string, or None if it is absent."""

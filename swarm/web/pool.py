@@ -15,8 +15,6 @@ from cachetools import TTLCache
 from swarm.process.descriptors import read_descriptor_limit
 from swarm.web.connection import Connection
 
-__all__: list[str] = []
-
 #: Well below the time after which NAT gateways silently drop a connection.
 IDLE_TIMEOUT_S: Final = 15.0
 #: An idle TLS connection takes about 40 kB.

@@ -16,8 +16,6 @@ import orjson
 from swarm.errors import MalformedInput
 from swarm.model import PURPOSES
 
-__all__: list[str] = []
-
 TDM_FILE_PATH: Final = "/.well-known/tdmrep.json"
 #: The purposes that count as text and data mining. The protocol's authors exclude indexing for search.
 TDM_PURPOSES: Final = ("ai-input", "ai-train")

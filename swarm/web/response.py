@@ -19,8 +19,6 @@ from swarm.web.gate import OPEN, SMALL_BODY_BYTES
 from swarm.web.head import END_OF_HEAD, Head, ProtocolError, parse_head
 from swarm.web.inflate import Inflater
 
-__all__: list[str] = []
-
 #: The size limit for a response head. nginx and Apache send at most 8 KiB, and Node.js 16 KiB.
 MAX_HEADER_BYTES: Final = 64 * 1024
 WITHOUT_BODY: Final = frozenset({204, 304})

@@ -10,17 +10,15 @@ from typing import Final
 import anyio
 
 from swarm.model import Reason
+from swarm.net.proxy import proxy_of
 from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, TaskDeferred, TaskFailed
 from swarm.web.guard import Guard
-from swarm.web.own_request import proxy_of
 from swarm.web.pool import ConnectionPool
 from swarm.web.response import Caps
 from swarm.web.robots import MAX_ROBOTS_BYTES, extract_rules
 from swarm.web.signature import RequestSigner
 from swarm.web.transfer import Hop, canonical_or_refused, get_once, resolve_route
-
-__all__ = ["UNREACHABLE", "asks_to_wait", "fetch_robots"]
 
 #: RFC 9309 §2.3.1.2 requires five.
 MAX_REDIRECTS: Final = 5

@@ -22,8 +22,6 @@ from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.web.signature import RequestSigner
 from swarm.wire import RobotsAnswer
 
-__all__: list[str] = []
-
 #: The root spends about ten seconds at most on the download. Even under load, a longer wait means it is stuck.
 ROBOTS_TIMEOUT_S: Final = 30.0
 #: The retry delay if the root does not suggest one.

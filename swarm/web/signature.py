@@ -21,8 +21,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from swarm.wire import SignatureAgentForm, SigningKey
 
-__all__ = ["HEADERS", "RequestSigner", "base64url", "is_proven", "proof_of", "signer_for", "thumbprint"]
-
 DIRECTORY_PATH: Final = "/.well-known/http-message-signatures-directory"
 #: The signature headers, in lowercase. A job cannot override them.
 HEADERS: Final = frozenset({"signature", "signature-input", "signature-agent"})

@@ -10,8 +10,6 @@ from anyio.abc import ByteStream
 from swarm.model import Reason
 from swarm.web.capture import HostUnreachable
 
-__all__ = ["connect_by"]
-
 _VERSION: Final = 5
 _NO_LOGIN, _LOGIN = 0, 2
 _CONNECT: Final = 1

@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from swarm.wire.base import Response
 from swarm.wire.payments import EthereumSettings
 
-__all__: list[str] = []
-
 
 class Components(Response, frozen=True, kw_only=True):
     """The optional parts of a swarm. Each is absent if the root does not use it."""

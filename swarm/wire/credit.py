@@ -5,8 +5,6 @@ from __future__ import annotations
 from swarm.wire.base import Request, Response
 from swarm.wire.workers import WorkerName
 
-__all__: list[str] = []
-
 
 class CreditRequest(Request, frozen=True):
     """The name that a public status page may show for this worker. Without one, the worker is anonymous."""

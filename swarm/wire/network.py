@@ -8,8 +8,6 @@ from msgspec import Meta
 
 from swarm.wire.base import Count, PeerIdText, ReasonText, Request
 
-__all__: list[str] = []
-
 #: Twice the number of peers that a worker dials.
 MAX_REPORTED_PEERS: Final = 32
 #: The size limit for a message in the WebSocket of a libp2p connection.

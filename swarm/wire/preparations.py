@@ -12,8 +12,6 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.wire.base import Count, ReasonText, Request, Response
 
-__all__: list[str] = []
-
 #: The steps. Later releases may add others.
 PYTHON: Final = "python"
 PACKAGES: Final = "packages"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from swarm.wire.base import Response
 
-__all__: list[str] = []
-
 
 class RunTimes(Response, frozen=True, kw_only=True):
     """The run times of completed attempts, each from its grant until the root received the result."""

@@ -26,8 +26,6 @@ from swarm.wire import CookieUpdate, LoginSession, SessionRequest
 if TYPE_CHECKING:
     from swarm.worker.login_watch import LoginWatch
 
-__all__: list[str] = []
-
 SaveCookies = Callable[[str, CookieUpdate], Awaitable[int | None]]
 GetSession = Callable[[str, SessionRequest], Awaitable[LoginSession]]
 _T = TypeVar("_T")

@@ -25,8 +25,6 @@ from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.records import State
 from swarm.worker.outbox.storage import Storage
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 30.0

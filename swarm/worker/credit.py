@@ -15,8 +15,6 @@ from swarm.worker.dispatch import Counters
 from swarm.worker.resources import Resources
 from swarm.worker.status import REFRESH_INTERVAL_S
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The time between two requests while results arrive. A root may have thousands of workers.

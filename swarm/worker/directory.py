@@ -19,8 +19,6 @@ import msgspec
 from swarm.process.platform import identify_boot, rename_exclusively
 from swarm.protocol.identity import LOCK_FILE, is_locked, write_private
 
-__all__: list[str] = []
-
 HOST_FILE: Final = "host.json"
 #: Any other type of file system may be mounted by several hosts.
 _LOCAL_FILE_SYSTEMS: Final = frozenset(

@@ -12,8 +12,6 @@ import structlog
 from swarm.errors import StoreFull
 from swarm.storage.disk_full import translate_disk_full
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 T = TypeVar("T")

@@ -22,7 +22,8 @@ from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.wire.workers import DISK_FULL, Stall, to_line
 from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.state_machine import Stage, StateMachine
+from swarm.worker.leasing.lease_table import Stage
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads

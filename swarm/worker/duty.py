@@ -22,8 +22,6 @@ from swarm.worker.dispatch import Dispatch
 from swarm.worker.settings import RELEASE_FILE, WorkerSettings
 from swarm.worker.traffic import TRAFFIC_FILE, MonthlyCap, Traffic
 
-__all__: list[str] = []
-
 HOLD_OFF_DUTY: Final = "a limit set by the worker's owner applies"
 #: The wall clock is polled, because it jumps at a change of time zone and after system suspend.
 CHECK_INTERVAL_S: Final = 1.0

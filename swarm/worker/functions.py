@@ -28,8 +28,6 @@ from swarm.worker.code.pythons import cache_runtime
 from swarm.worker.code.sandbox import GPU, NETWORK, RESERVED, Sandbox
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 
-__all__: list[str] = []
-
 CHILDREN_DIRECTORY: Final = "children"
 #: The part of a batch job's memory that is left for the worker's own process.
 OWN_MEMORY_BYTES: Final = 500_000_000

@@ -19,8 +19,6 @@ from swarm.wire.workers import to_line
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.settings import WorkerSettings
 
-__all__: list[str] = []
-
 
 def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:
     """Build the description of the worker's capabilities."""

@@ -12,8 +12,6 @@ from swarm.functions.children import Children
 from swarm.protocol.poll import MAX_IDLE_JOBS, PollRejected, PollRequest, PollResponse
 from swarm.worker.leasing.poll import PollClient
 
-__all__: list[str] = []
-
 #: The root reads its ledger for each question, and a busy worker polls many times a second.
 MIN_INTERVAL_S: Final = 2.0
 

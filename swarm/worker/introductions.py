@@ -24,8 +24,6 @@ from swarm.worker.p2p import ALL_INTERFACES, PeerHandle
 if TYPE_CHECKING:
     from swarm.peer.node import Peer
 
-__all__: list[str] = []
-
 _CHECK_INTERVAL_S: Final = 0.3
 _TOPIC: Final = "task-swarm/hosts"
 

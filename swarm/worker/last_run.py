@@ -12,8 +12,6 @@ import structlog
 
 from swarm.protocol.identity import write_private
 
-__all__: list[str] = []
-
 OPTIONS_FILE: Final = "options.json"
 
 log = structlog.get_logger()

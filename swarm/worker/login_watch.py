@@ -21,8 +21,6 @@ from swarm.web.own_request import is_same_site
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import LoginEvidence
 
-__all__: list[str] = []
-
 #: The first pages of a kind that lacks the evidence are all checked. Later, checks add about one request in this many.
 _CHECK_RATIO: Final = 10
 #: The most pages of one kind between two checks.

@@ -16,8 +16,6 @@ from swarm.protocol.poll import MAX_MARK_CHARS, PollRejected, PollRequest, PollR
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.wake import Wake
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 MARK_FILE: Final = "ledger.mark"

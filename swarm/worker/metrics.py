@@ -19,8 +19,6 @@ from swarm.model import Via
 from swarm.net.bind import Bind
 from swarm.protocol.poll import Stats
 
-__all__ = ["METRICS", "GossipStats", "serve_metrics"]
-
 log = structlog.get_logger()
 
 #: The metric name, type and help text for each field of ``Stats``.

@@ -36,8 +36,9 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from swarm.peer.config import PeerConfig
     from swarm.peer.input_source import InputSource
-    from swarm.peer.node import Peer, PeerConfig
+    from swarm.peer.node import Peer
     from swarm.worker.dispatch import Counters
     from swarm.worker.leasing.state_machine import StateMachine
     from swarm.worker.resources import Resources

@@ -23,8 +23,6 @@ from swarm.worker.resources import Resources
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.wake import Wake
 
-__all__: list[str] = []
-
 HOLD_UNCOVERED: Final = "the payer's collateral does not cover its vouchers, or is being withdrawn"
 HOLD_UNPAID: Final = "too many completed tasks are waiting for a voucher"
 #: A new worker's first vouchers wait until its collateral is final, which takes up to 19 minutes on Ethereum.

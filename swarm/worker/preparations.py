@@ -20,8 +20,6 @@ from swarm.wire.preparations import FILES, MAX_ERROR_CHARS, MAX_PREPARATIONS, Pr
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.wake import Wake
 
-__all__: list[str] = []
-
 #: A step that ends sooner is not worth a report.
 MIN_AGE_S: Final = 1.0
 REPORT_INTERVAL_S: Final = 2.0

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from swarm.crawler.browser.model import RenderedPage
     from swarm.crawler.executors.adaptive import AdaptivePolicy
 
-__all__: list[str] = []
-
 
 @attrs.frozen(kw_only=True)
 class SharedBrowser:

@@ -35,8 +35,6 @@ from swarm.worker.statement import SendStatement
 if TYPE_CHECKING:
     from swarm.crawler.parsing.parser import Parser
 
-__all__: list[str] = []
-
 
 class WorkerApi(OutputApi, PollClient, InputApi, Protocol):
     """The part of ``swarm.api.client.ApiClient`` that a worker uses."""

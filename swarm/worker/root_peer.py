@@ -19,8 +19,6 @@ from swarm.wire import PeerSettings, Settings
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.resources import WorkerApi
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: A peer needs much less time than this to start, to try the root's port and to fall back to a WebSocket.

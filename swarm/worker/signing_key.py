@@ -12,8 +12,6 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.identity import Identity
 from swarm.web.signature import RequestSigner, signer_for
 
-__all__ = ["keep_published", "request_signer"]
-
 #: The interval for renewing the proof that the key is in use. A proof is valid for a week.
 PROOF_INTERVAL_S: Final = 86_400.0
 #: The interval for retrying an unreachable root and checking for a changed domain.

@@ -17,6 +17,7 @@ import trio
 
 from swarm.api.credentials import read_membership
 from swarm.errors import ConfigurationError, DirectoryLocked, MalformedInput
+from swarm.eth.abi import is_address
 from swarm.executors.base import Executor
 from swarm.net.certificates import write_ca_bundle
 from swarm.process.browser import find_browser
@@ -27,7 +28,7 @@ from swarm.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.process.sd_notify import notify_ready
 from swarm.process.suspension import handle_suspension
 from swarm.protocol.identity import Identity, load_identity, lock_directory
-from swarm.protocol.signing import JoinLink, is_address, parse_join_link
+from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full

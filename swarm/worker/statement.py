@@ -21,8 +21,6 @@ from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.wake import Wake
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 SendStatement = Callable[[Statement], Awaitable[StatementRequest]]

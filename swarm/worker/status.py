@@ -16,8 +16,6 @@ from swarm import __version__
 from swarm.process.portable import replace_file
 from swarm.wire.credit import CreditView
 
-__all__: list[str] = []
-
 STATUS_FILE: Final = "status.json"
 REFRESH_INTERVAL_S: Final = 1.0
 #: An unchanged status is saved this often, to show that the worker is responsive.

@@ -40,8 +40,6 @@ from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import REFRESH_INTERVAL_S, JobStatus, ProcessStatus, State, WorkerStatus
 from swarm.worker.traffic import MonthlyCap
 
-__all__: list[str] = []
-
 #: The shortest interval between requests for the earnings, with and without a terminal. A root may have thousands of
 #: workers that nobody watches.
 SHOWN_EARNINGS_INTERVAL_S: Final = 3.0

@@ -31,8 +31,6 @@ from swarm.web.gate import Gate
 from swarm.wire import Count, Response, decode
 from swarm.worker.results import Deferred, Executed, Failure, Result
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 TRAFFIC_FILE: Final = "traffic.json"

@@ -21,8 +21,6 @@ from swarm.process.settings import load
 from swarm.protocol.signing import JoinLink, format_join_link, verify
 from swarm.worker.settings import WorkerSettings
 
-__all__: list[str] = []
-
 #: The root may be upgraded while the worker runs. A check reads only the settings that the worker has saved.
 CHECK_INTERVAL_S: Final = 600.0
 _MAX_SCRIPT_BYTES: Final = 256 * 1024

@@ -16,8 +16,6 @@ from swarm.functions.presence import Presence
 from swarm.wire.workers import MAX_LEFT_JOBS, TaskFilter
 from swarm.worker.leasing.state_machine import StateMachine
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 1.0

@@ -14,7 +14,8 @@ from uuid_utils import uuid7
 
 from harness.ledger import ALICE, CID, World, facts, new_task
 from rendezvous.crawler.links import _build_follows
-from rendezvous.ledger.crawler.operations import KIND, key_of
+from rendezvous.ledger.crawler.frontier.deduplication import key_of
+from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
 from swarm.api.results import Result as TaskResult
 from swarm.content.manifest import ResponseHead

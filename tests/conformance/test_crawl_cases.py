@@ -21,12 +21,13 @@ from swarm.cli.crawling.crawl_summary import print_crawl_summary
 from swarm.cli.crawling.link_graph import LinkGraph
 from swarm.cli.output import counts_text
 from swarm.client import Client
+from swarm.crawler.jobs.crawls import normalize_start_urls
 from swarm.crawler.outputs.rows import rows_of
 from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.reports.builder import read_report
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawling import crawl as crawl_from_python
-from swarm.crawling import normalize_start_urls, start_crawl
+from swarm.crawling import start_crawl
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions

@@ -16,14 +16,13 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Scene, until
 from swarm import crawl
-from swarm.cli.crawling import crawl_summary
 from swarm.cli.crawling.export_process import export
 from swarm.client import Client
 from swarm.errors import IncompleteRun
 from swarm.mcp.connection import Connection
 from swarm.mcp.policy import JOB_PREFIX, Policy
 from swarm.mcp.tools import Tools
-from swarm.outputs import read_verdict, save
+from swarm.outputs import read_verdict
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.web.guard import Guard
 from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
@@ -319,18 +318,6 @@ def test_a_kept_output_is_not_blamed_on_the_selectors(swarm, site):
 
     assert result.code == 6
     assert "no selector matched" not in result.err
-
-
-def test_the_released_summary_functions_still_work(swarm, client, site, capsys):
-    site.pages |= SITE | {"/3": 403}
-    assert swarm("crawl", site.url, "-e", "t=h1::text").code == 0
-    job = next(client.jobs())
-    stats = crawl_summary.CrawlStats(no_ids=True)
-
-    assert save(client, job.id, "a.csv", rows=stats.rows_in, each=stats.count, evidence=stats.evidence) == 6
-    assert not crawl_summary.print_summary(client, job, stats, has_fields=True).is_complete
-    assert not crawl_summary.check_strict(job, stats)
-    assert "1 page failed: forbidden" in capsys.readouterr().err
 
 
 FIELDS = ("--each", "li", "-e", "name=b::text")

@@ -15,7 +15,10 @@ import pytest_asyncio
 from harness.free_port import free_port
 from harness.services.kubo import Kubo, running_kubo
 from harness.sites import open_site, reply
-from rendezvous.store import DirectoryStore, RootStore, open_kubo_store, open_store
+from rendezvous.store import open_store
+from rendezvous.store.directory import DirectoryStore
+from rendezvous.store.kubo import open_kubo_store
+from rendezvous.store.port import RootStore
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.content.frames import compress
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput, StoreFull

@@ -14,7 +14,7 @@ import trio
 
 import swarm
 from swarm.client import Client
-from swarm.crawling import normalize_start_urls
+from swarm.crawler.jobs.crawls import normalize_start_urls
 from swarm.errors import MalformedInput, SwarmError
 from tests.fake_api import KEY, FakeApi
 

@@ -14,8 +14,6 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.rollback import CheckMark
 from rendezvous.ledger.timeline import Mark
 
-__all__: list[str] = []
-
 _FORMAT: Final = struct.Struct(f">{len(Mark._fields)}q")
 _TAG_BYTES: Final = 16
 

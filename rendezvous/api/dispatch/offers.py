@@ -35,8 +35,6 @@ from swarm.wire import Offer, encode
 from swarm.wire.gossip import tag_recipient
 from swarm.wire.tasks import NO_HOST
 
-__all__: list[str] = []
-
 #: The time for an offer to cross the mesh, and for a nearby worker's claim to return.
 CLAIM_TIMEOUT_S: Final = 1.0
 #: The same for a direct notice.

@@ -33,7 +33,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     DoneItem,
     FailedItem,
@@ -44,10 +44,11 @@ from rendezvous.ledger.models.ops import (
     SaveWorkerStatus,
     TaskOutcome,
 )
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
 from rendezvous.policy.versions import check_release
-from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
 from rendezvous.store.waits import StoreWork

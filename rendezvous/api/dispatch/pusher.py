@@ -18,8 +18,6 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Assign, Assignable, Assigned
 from swarm.protocol.poll import GrantPush
 
-__all__: list[str] = []
-
 
 class Recipient(NamedTuple):
     """A worker, and a push without grants that tells it when their leases start."""

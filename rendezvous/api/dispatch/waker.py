@@ -27,8 +27,8 @@ from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
 from rendezvous.policy.families import choose_rules
-from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
 from swarm.model import Refusal, Status, TaskId
 from swarm.wire import DEFAULT_TIER

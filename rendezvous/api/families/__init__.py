@@ -2,5 +2,3 @@
 
 Workers' requests reach the crawler only through this package. It may import no request handler.
 """
-
-__all__: list[str] = []

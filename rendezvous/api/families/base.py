@@ -10,8 +10,8 @@ import attrs
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
-from rendezvous.store import RootStore
 from rendezvous.store.inputs import InputStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.received import Received
 from swarm.model import JobId, Refusal, TaskId
 from swarm.wire import NewTask, Submission
@@ -19,8 +19,6 @@ from swarm.wire import NewTask, Submission
 if TYPE_CHECKING:
     from rendezvous.crawler import since
     from rendezvous.crawler.quality import baselines
-
-__all__: list[str] = []
 
 #: Services of the crawler, which other modules only pass on.
 Baselines: TypeAlias = "baselines.Baselines"

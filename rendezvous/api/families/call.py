@@ -22,15 +22,13 @@ from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.policy.eligibility import WorkerFacts, check_sender
 from rendezvous.policy.families import CALL, choose_rules
 from rendezvous.policy.spot_checks import MAX_WORKERS, refetch_rate
-from rendezvous.store import RootStore
 from rendezvous.store.call_results import UNREADABLE, compute_digest
+from rendezvous.store.port import RootStore
 from swarm.content.calls import Call, name_function
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, Submission, TaskBody
-
-__all__: list[str] = []
 
 #: The kind and owner of calls, which decide the workers that can run them.
 _Group = tuple[str, str | None]

@@ -12,6 +12,8 @@ from rendezvous.crawler.inherited_repairs import inherit_repairs
 from rendezvous.crawler.links import check_start, follow_all
 from rendezvous.crawler.since import attach_baseline, resolve_baseline
 from rendezvous.ledger.crawler import operations as crawl
+from rendezvous.ledger.crawler.frontier.deduplication import key_of
+from rendezvous.ledger.crawler.frontier.queue import MODIFIED, SINCE
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
@@ -21,8 +23,6 @@ from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import canonical, canonical_with_fragment
 from swarm.wire import NewTask, Submission
-
-__all__: list[str] = []
 
 #: The versions of the ``crawl-page`` executor whose spec has no ``templates``.
 _WITHOUT_TEMPLATES: Final = (None, "1", "2", "3", "4")
@@ -50,10 +50,10 @@ class PageFamily:
         if task.kind != crawl.KIND:
             return StoredForm(urls, hosts[0], task.spec)
         # With these internal keys, a requester could use someone else's crawl as a baseline.
-        spec = {name: value for name, value in task.spec.items() if name not in (crawl.SINCE, crawl.MODIFIED)}
+        spec = {name: value for name, value in task.spec.items() if name not in (SINCE, MODIFIED)}
         if len(urls) > 1:
             return StoredForm(urls, hosts[0], spec)
-        return StoredForm(urls, hosts[0], spec, dedupe_key=crawl.key_of(job, urls[0]))  # as for discovered links
+        return StoredForm(urls, hosts[0], spec, dedupe_key=key_of(job, urls[0]))  # as for discovered links
 
     async def prepare_submission(
         self, op: Submit, _submission: Submission, ledger: Ledger, review: Review | None, /

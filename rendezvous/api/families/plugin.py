@@ -13,8 +13,6 @@ from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, NewTask, Submission
 from swarm.wire.tasks import NO_HOST, URL_KINDS
 
-__all__: list[str] = []
-
 
 class PluginFamily:
     """The steps for plugin tasks. See ``Family``."""

@@ -33,8 +33,8 @@ from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.families import CALL, PAGE, choose_rules
 from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifest
+from rendezvous.store.port import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome, decode_manifest, encode_manifest
@@ -271,7 +271,7 @@ class SpotChecks:
         self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
     ) -> Difference | None:
         """Compare one page with its reported rows, or return None if the check is inconclusive."""
-        from rendezvous.ledger.crawler.operations import SINCE
+        from rendezvous.ledger.crawler.frontier.queue import SINCE
         from swarm.crawler.links.scope import matches
 
         records, content_type = outcome.records, outcome.headers.get("content-type", "")

@@ -13,9 +13,10 @@ from rendezvous.api.families.base import Family, Review, Services, StoredForm
 from rendezvous.api.families.call import CallFamily
 from rendezvous.api.families.plugin import PluginFamily
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, LedgerEvent, Submit
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.families import CALL, PAGE, PLUGIN, FamilyRules, choose_rules
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.calls import PARTS_LABEL
@@ -24,8 +25,6 @@ from swarm.model import JobId, Refusal
 from swarm.process.lazy import lazy_instance
 from swarm.wire import NewTask, Submission
 from swarm.wire.tasks import NO_HOST
-
-__all__: list[str] = []
 
 _FAMILIES: Final[Mapping[FamilyRules, Family]] = {
     CALL: CallFamily(),

@@ -20,7 +20,7 @@ from swarm.model import Refusal, RefusalCode, Role
 
 if TYPE_CHECKING:
     from rendezvous.ledger.ledger import Ledger
-    from rendezvous.ledger.reader import KeyRow
+    from rendezvous.ledger.readers.workers import KeyRow
 
 #: Cache lifetime of a lookup, and so the longest that a revoked key keeps working.
 CACHE_S: Final = 5.0

@@ -1,3 +1,1 @@
 """What the root serves to the one-line installer: its scripts, and Python. ``swarm.installer`` has the rest."""
-
-__all__: list[str] = []

@@ -24,8 +24,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__: list[str] = []
-
 LOCK_FILE: Final = Path(__file__).with_name("python.json")
 CHANNEL: Final = "https://conda.anaconda.org/conda-forge"
 #: Files for compilers, debuggers, readers, and programs that embed Python.

@@ -17,8 +17,6 @@ from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.signing import sign
 
-__all__: list[str] = []
-
 SCRIPT_TYPE: Final = "text/plain"
 ARCHIVE_TYPE: Final = "application/gzip"
 #: Anyone can ask for Python, and requests that wait for its download must not occupy the event loop's threads.

@@ -13,8 +13,6 @@ from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.installer.line import Shell, format_line
 from swarm.protocol.signing import parse_join_link
 
-__all__: list[str] = []
-
 
 @functools.cache
 def load_script(kind: Shell) -> bytes:

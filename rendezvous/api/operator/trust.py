@@ -9,8 +9,6 @@ from rendezvous.api.resources import ApiServer
 from swarm.model import JobId, Status
 from swarm.wire.workers import Stall
 
-__all__: list[str] = []
-
 #: The swarm's status examines this many jobs, which bounds its cost.
 MAX_CHECKED_JOBS: Final = 20
 TRUST_HINT: Final = "the operator adds one with: swarm-root invite --trusted"

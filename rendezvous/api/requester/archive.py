@@ -21,8 +21,6 @@ from swarm.model import TERMINAL, JobId, Refusal, RefusalCode
 from swarm.protocol.archives import NO_TASKS, ArchivePage, describe_task, extend_digest, sign_summary, summarize_job
 from swarm.wire import JobView, ResultView, encode
 
-__all__: list[str] = []
-
 CURSOR: Final = Query(name="cursor", help="The `next` value of the previous page.", format="cursor")
 _CURSOR_CONTEXT: Final = b"task-swarm archive cursor"
 

@@ -11,8 +11,6 @@ from rendezvous.errors import job_not_found
 from swarm.content.transcripts import LiveOutput
 from swarm.model import Refusal, RefusalCode
 
-__all__: list[str] = []
-
 
 async def take_live_output(server: ApiServer, call: Call) -> LiveOutput | Refusal:
     """Take the new output of a job's running calls. It is collected only while you repeat this request."""

@@ -22,8 +22,6 @@ from swarm.model import Refusal, Status
 from swarm.wire import JobView
 from swarm.wire.summaries import CallError, CallSummary, RunTimes, SlowCall, WorkerCalls
 
-__all__: list[str] = []
-
 MAX_ERRORS: Final = 20
 MAX_BUNDLES: Final = 10
 

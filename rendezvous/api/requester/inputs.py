@@ -11,8 +11,6 @@ from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL
 
-__all__: list[str] = []
-
 
 async def upload_input(server: ApiServer, call: Call) -> Empty | Refusal:
     """Upload blocks of a job's input.

@@ -11,8 +11,6 @@ from swarm.content.calls import CODE_KIND
 from swarm.wire import BINARY_VALUES, MAX_REQUIRED_LABELS, KindSupport, Requires
 from swarm.wire.workers import ONE_CORE
 
-__all__: list[str] = []
-
 QUERIES: Final = (
     Query(name="label", help="A label that the workers must have. Repeatable.", max_items=MAX_REQUIRED_LABELS),
     Query(name="version", help="The version of the kind that they must have."),

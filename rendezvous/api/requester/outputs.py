@@ -15,8 +15,6 @@ from rendezvous.policy.outputs import OWNER, AllowedOutput, find_allowed_output
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.protocol.deliveries import ScheduleOutput, expand_placeholders
 
-__all__: list[str] = []
-
 #: An unqualified name keeps a requester in the operator's default schema, and out of the system catalogues.
 _TABLE: Final = re.compile(r"(?!pg_|sqlite_)[a-z_][a-z0-9_]*", re.IGNORECASE | re.ASCII)
 

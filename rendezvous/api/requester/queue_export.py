@@ -15,15 +15,13 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs.inputs import StoredBlock
 from rendezvous.ledger.transfer.format import BulkRow, InputRow
 from rendezvous.ledger.transfer.snapshot import ExportedTask, read_jobs
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from rendezvous.store.port import RootStore
 from swarm.content.cid import links
 from swarm.content.frames import compress
 from swarm.content.manifest import Manifest
 from swarm.model import Cid
 from swarm.wire import encode
-
-__all__: list[str] = []
 
 #: The tasks or rows that are read together.
 BATCH_SIZE: Final = 100

@@ -33,8 +33,6 @@ from swarm.queue.messages import parse_task
 from swarm.storage.pack_index import batched
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, NewTask, Seconds, TaskIdText, check_storable, decode
 
-__all__: list[str] = []
-
 #: By line number: whether the task was created, or why it was rejected. A task with several lines counts once.
 Outcomes = dict[int, bool | Refusal]
 

@@ -14,8 +14,6 @@ from swarm.content.task_names import read_call_number
 from swarm.model import Refusal
 from swarm.wire import Page, ResultView, TaskView
 
-__all__: list[str] = []
-
 #: Those clients send their HTTP library's ``User-Agent``. Later ones send their own.
 _RELEASED_AGENT: Final = "python-httpx/"
 

@@ -10,8 +10,6 @@ from rendezvous.api.resources import ApiServer
 from swarm.jobs.report import JobReport
 from swarm.model import Refusal
 
-__all__: list[str] = []
-
 #: Well below the timeouts of clients and proxies.
 WAIT_S: Final = 10.0
 

@@ -14,8 +14,6 @@ from swarm.formatting.ids import FULL_ID, shorten_address
 from swarm.wire import JobView, TaskView
 from swarm.wire.summaries import SearchMatch, SearchResults
 
-__all__: list[str] = []
-
 #: For each of jobs, tasks and workers.
 MAX_MATCHES: Final = 20
 #: Shorter parts of an address would match many workers by chance.

@@ -13,8 +13,6 @@ from swarm.content.manifest import MAX_OUTPUT_BLOCKS
 from swarm.content.transcripts import NewOutput, OutputReceipt
 from swarm.model import Refusal, RefusalCode
 
-__all__: list[str] = []
-
 #: Enough for three attempts whose output cannot be compressed.
 MAX_BLOCKS_PER_TASK: Final = 3 * MAX_OUTPUT_BLOCKS
 

@@ -11,8 +11,6 @@ from swarm.model import Refusal, RefusalCode
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
 from swarm.wire.fetching import CookiesSaved
 
-__all__: list[str] = []
-
 _NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
 
 

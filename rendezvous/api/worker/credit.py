@@ -10,8 +10,6 @@ from rendezvous.ledger.credit import SetCreditName
 from swarm.model import Refusal, RefusalCode
 from swarm.wire.credit import CreditRequest, CreditView
 
-__all__: list[str] = []
-
 
 async def update_credit(server: ApiServer, call: Posted[CreditRequest]) -> CreditView | Refusal:
     """Set the name under which your worker is credited, and get the totals of its accepted tasks."""

@@ -7,8 +7,6 @@ from rendezvous.api.resources import ApiServer
 from swarm.model import Refusal, RefusalCode
 from swarm.wire.payments import EarningsView
 
-__all__: list[str] = []
-
 
 async def earnings(server: ApiServer, call: Call) -> EarningsView | Refusal:
     """Get the paid and pending rewards of your worker's payout address."""

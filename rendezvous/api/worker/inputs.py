@@ -13,8 +13,6 @@ from rendezvous.ledger.jobs.inputs import StoredBlock
 from swarm.model import Cid, Refusal, RefusalCode
 from swarm.protocol.inputs import Permit, sign_permit
 
-__all__: list[str] = []
-
 BLOCK_TYPE: Final = "application/vnd.ipld.raw"
 NOT_A_WORKER: Final = Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
 

@@ -27,7 +27,7 @@ from aiohttp import BodyPartReader, web
 from aiohttp.http_exceptions import HttpProcessingError
 
 from rendezvous.api.http.integers import whole_number
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm import __version__
 from swarm.content.car import CAR_TYPE, CarReader
 from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, is_raw, parse_cid, raw_cid

@@ -19,8 +19,8 @@ from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import task_not_found
 from rendezvous.fleet.worker import Worker
-from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.ops import FailedItem, LeaseRef, PollResult, ProcessPoll
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.store.verify import verify_all
 from swarm.model import Refusal
 from swarm.protocol.poll import CompletionProof, Done, Grant, Outcome

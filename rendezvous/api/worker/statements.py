@@ -9,8 +9,6 @@ from rendezvous.ledger.recovery import SubmitStatement
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.statements import Statement, StatementRequest
 
-__all__: list[str] = []
-
 
 async def submit_statement(server: ApiServer, call: Posted[Statement]) -> StatementRequest | Refusal:
     """After a restore, report the results that you have kept and the IOUs that you hold. Paid work waits for this."""

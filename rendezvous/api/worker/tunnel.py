@@ -21,8 +21,6 @@ from rendezvous.api.worker.poll import HEARTBEAT_S, NO_DESCRIPTORS
 from swarm.model import Refusal, RefusalCode
 from swarm.wire.network import MAX_TUNNEL_MESSAGE_BYTES
 
-__all__: list[str] = []
-
 #: A worker needs one, but its previous ones may not have timed out yet.
 MAX_TUNNELS_PER_KEY: Final = 4
 

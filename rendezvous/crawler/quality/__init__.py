@@ -2,5 +2,3 @@
 
 It may import the ledger, ``store`` and ``alerts``. The rules themselves are in ``policy.crawler``.
 """
-
-__all__: list[str] = []

@@ -18,12 +18,10 @@ from rendezvous.crawler.quality.repair_pages import Rows, StoredPages, Unreadabl
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import FieldCounts, page_letter
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
 from swarm.crawler.extract.versions import find_other_version
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

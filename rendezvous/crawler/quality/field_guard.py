@@ -41,21 +41,20 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import FieldCounts, Recheck, page_letter
-from rendezvous.policy.crawler.fields import Drop, url_pattern
+from rendezvous.policy.crawler.fields import Drop
 from rendezvous.policy.pauses import Scope
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from rendezvous.store.port import RootStore
 from swarm.content.cid import is_raw
 from swarm.content.manifest import Manifest
 from swarm.content.steps import selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES, FileWalk
+from swarm.crawler.links.patterns import url_pattern
 from swarm.crawler.links.scope import matches
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Cid, JobId, Reason
 from swarm.stored_text import read_missing_fields
 from swarm.wire import FieldWarning
-
-__all__ = ["DROPPED", "GUARD", "FieldGuard"]
 
 log = structlog.get_logger()
 

@@ -12,8 +12,6 @@ from rendezvous.policy.crawler.repairs import OPTIONS, apply_repairs
 from swarm.formatting import shell
 from swarm.wire import ROW_SELECTOR, FieldWarning, SelectorRepair, encode
 
-__all__: list[str] = []
-
 #: The maximum number of fields in a suggested command.
 MAX_COMMAND_FIELDS: Final = 5
 _PLACEHOLDER: Final = "NEW SELECTOR"

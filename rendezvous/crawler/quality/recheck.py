@@ -26,8 +26,6 @@ from swarm.jobs.option_types import Affects
 from swarm.model import TERMINAL, Cid, Refusal, Status
 from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY, TaskView
 
-__all__ = ["Rechecks"]
-
 log = structlog.get_logger()
 
 #: The highest priority.

@@ -20,15 +20,13 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import FieldCounts
 from rendezvous.policy.crawler.repairs import apply_repairs, is_affected
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.content import cid
 from swarm.content.manifest import Change, ContentRef, UrlOutcome, encode_manifest
 from swarm.content.previous import PreviousPage
 from swarm.content.steps import selectors_of
 from swarm.model import Cid
 from swarm.wire import JobView, SelectorRepair
-
-__all__: list[str] = []
 
 #: New blocks are stored whenever they add up to this size.
 MAX_PENDING_BYTES: Final = 8 * 1024 * 1024

@@ -18,19 +18,18 @@ from rendezvous.ledger.crawler.run_reader import FinishedTask
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.field_counts import page_letter
-from rendezvous.policy.crawler.fields import EMPTY, url_pattern
-from rendezvous.store import RootStore
+from rendezvous.policy.crawler.fields import EMPTY
 from rendezvous.store.manifests import load_manifests
+from rendezvous.store.port import RootStore
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.content.steps import get_row_selector, selectors_of
 from swarm.content.walk import MAX_CONTENT_BYTES
+from swarm.crawler.links.patterns import url_pattern
 from swarm.crawler.links.scope import matches
 from swarm.crawler.parsing.parser_client import PageSource
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import Cid
 from swarm.web.encodings import charset_of
-
-__all__: list[str] = []
 
 #: The number of tasks that are read from the ledger at once.
 BATCH_SIZE: Final = 500

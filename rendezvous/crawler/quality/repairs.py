@@ -30,15 +30,13 @@ from rendezvous.ledger.crawler.run_reader import FinishedTask
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.repairs import apply_repairs, find_broken_type, find_obstacle, is_due, list_undiagnosed
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.content.steps import selectors_of
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.learning.findings import MAX_ROWS
 from swarm.errors import LedgerUnavailable
 from swarm.model import JobId, Status
 from swarm.wire import ACCESS_LOST, ROW_SELECTOR, FieldWarning, JobView, SelectorRepair
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

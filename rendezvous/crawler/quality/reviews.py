@@ -26,12 +26,10 @@ from rendezvous.ledger.crawler.run_reader import FinishedJob
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.runs import Run, Verdict, check_access, check_rows
-from rendezvous.store import RootStore
+from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
 from swarm.model import JobId
 from swarm.wire import ACCESS_LOST, ROWS_LOST, RUN_WARNINGS, FieldWarning, decode, encode
-
-__all__: list[str] = []
 
 log = structlog.get_logger()
 

@@ -16,8 +16,8 @@ from rendezvous.ledger.crawler.run_reader import SAMPLE_PAGES, FinishedJob, Fini
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.policy.crawler.repairs import apply_repairs
 from rendezvous.policy.crawler.runs import LOGIN_REJECTED, Page, Run
-from rendezvous.store import RootStore
 from rendezvous.store.manifests import load_manifests
+from rendezvous.store.port import RootStore
 from swarm.content.login import (
     ANONYMOUS,
     LOGIN_FAILED,
@@ -38,8 +38,6 @@ from swarm.jobs.option_types import Affects
 from swarm.model import DUPLICATE, GONE
 from swarm.stored_text import read_any_status
 from swarm.wire import REQUEST_DIGEST_KEY, SelectorRepair
-
-__all__: list[str] = []
 
 #: The ``spec`` keys that decide which rows a page yields.
 _EXTRACTION_KEYS: Final = list_spec_keys(Affects.ROWS, Affects.PAGES, Affects.RENDERING)

@@ -10,8 +10,6 @@ from typing import Final
 
 from swarm.process.platform import boottime
 
-__all__ = ["LedgerClock"]
-
 
 class LedgerClock:
     """Ledger time: Unix seconds, initialised from the wall clock and advanced by a monotonic clock.

@@ -31,11 +31,9 @@ from rendezvous.ledger.cluster.registry import (
     send_heartbeat,
     unregister,
 )
-from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
+from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo
 from rendezvous.ledger.db.errors import driver_message, name_of
 from rendezvous.ledger.db.postgres import CHANNEL, end_silent_sessions, lock_key
-
-__all__ = ["Cluster", "LeaderRole", "SingleRoot"]
 
 log = structlog.get_logger()
 

@@ -16,8 +16,6 @@ import structlog
 from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.errors import LedgerUnavailable
 
-__all__ = ["EventDelivery"]
-
 log = structlog.get_logger()
 
 #: The maximum number of events per read and per delivery when catching up.

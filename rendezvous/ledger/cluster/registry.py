@@ -13,12 +13,10 @@ import sqlalchemy as sa
 from sqlalchemy.engine import Engine
 from sqlalchemy.exc import SQLAlchemyError
 
-from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, RootInfo
+from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.db.errors import name_of, unavailable
 from rendezvous.ledger.db.postgres import acquire_write_lock
 from swarm.errors import ConfigurationError
-
-__all__ = ["HEARTBEAT_INTERVAL_S", "SILENT_S", "RootInfo", "live_roots", "register", "send_heartbeat", "unregister"]
 
 #: A root is considered dead after this long without a heartbeat.
 SILENT_S: Final = 10.0

@@ -7,8 +7,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 #: The heartbeat interval.
 HEARTBEAT_INTERVAL_S: Final = 2.0
 

@@ -13,8 +13,6 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.policy.schedules import Timing, due_after
 
-__all__: list[str] = []
-
 Columns = Mapping[str, Sequence[str]]
 
 #: Timers that ended or started longer ago than this no longer matter. The longest such wait is a day's gas limit.

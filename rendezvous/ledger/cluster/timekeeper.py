@@ -24,8 +24,6 @@ from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The interval at which the ledger stores its time, and a root on PostgreSQL reads the database's clock.

@@ -2,5 +2,3 @@
 
 It is here because a page's links commit with its task. It may import ``ledger.tasks`` and the lower layers.
 """
-
-__all__: list[str] = []

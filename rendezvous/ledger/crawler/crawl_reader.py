@@ -17,8 +17,6 @@ from swarm.stored_text import read_original_task
 from swarm.urls.canonical import canonical
 from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
 
-__all__ = ["CrawlReader", "PreviousPageRow"]
-
 #: The number of recent crawls that are searched for a URL.
 CRAWLS_SEARCHED: Final = 100
 #: The number of recent crawls that are searched for a baseline.
@@ -122,7 +120,7 @@ class CrawlReader(RepairReader):
 
     def pages_before(self, job: JobId, urls: Iterable[str]) -> dict[str, PreviousPageRow]:
         """Return a crawl's stored results for these URLs, including archived ones, as they are after repairs."""
-        from rendezvous.ledger.crawler.operations import key_of
+        from rendezvous.ledger.crawler.frontier.deduplication import key_of
         from rendezvous.policy.crawler.repairs import apply_repairs
 
         row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
@@ -170,7 +168,7 @@ class CrawlReader(RepairReader):
 
     def find_holders(self, job: JobId, names: Iterable[str]) -> dict[str, TaskId]:
         """Return the completed task of a crawl that registered each of these page names, if one did."""
-        from rendezvous.ledger.crawler.operations import key_of
+        from rendezvous.ledger.crawler.frontier.deduplication import key_of
 
         owner = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         if owner is None:
@@ -236,7 +234,7 @@ class CrawlReader(RepairReader):
         return view
 
     def _find_task(self, crawl: Any, url: str) -> AddressView | None:
-        from rendezvous.ledger.crawler.operations import key_of
+        from rendezvous.ledger.crawler.frontier.deduplication import key_of
 
         sql = """
             SELECT tasks.id, status, reason, detail FROM dedupes JOIN tasks ON tasks.seq = dedupes.seq
@@ -271,7 +269,7 @@ class CrawlReader(RepairReader):
         return AddressView(url=url, job=crawl.id, task=name.id, reason=name.reason, message=message)
 
     def _name(self, crawl: Any, name: str) -> Any:
-        from rendezvous.ledger.crawler.operations import key_of
+        from rendezvous.ledger.crawler.frontier.deduplication import key_of
 
         sql = """
             SELECT crawl_names.reason, tasks.id, tasks.reason AS task_reason, body, record FROM crawl_names

@@ -26,19 +26,6 @@ from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldVie
 if TYPE_CHECKING:
     from rendezvous.policy.crawler.field_counts import FieldCount, FieldCounts
 
-__all__ = [
-    "DonePage",
-    "EndWarnings",
-    "FieldReader",
-    "FieldRun",
-    "KeepFields",
-    "StoredFields",
-    "StoredWarning",
-    "end_warnings",
-    "pack_counts",
-    "save_fields",
-]
-
 #: The counter that holds the field guard's position in the event log.
 POSITION_COUNTER: Final = "fields"
 #: The resolution of a warning that makes the field's new behaviour the baseline.

@@ -23,8 +23,6 @@ from swarm.web.cookie_rules import identify
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie, LoginSession, RequestOptions
 from swarm.wire.fetching import LoginEvidence
 
-__all__: list[str] = []
-
 #: A root that has been silent for this long during a login is presumed dead. It exceeds the time for one request.
 PENDING_S: Final = 70.0
 #: The time between attempts while the site is unreachable.

@@ -14,10 +14,9 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.crawler.frontier.batch import Batch, load_rules
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
 from rendezvous.ledger.crawler.frontier.guards import Trail
 from rendezvous.ledger.crawler.frontier.pages import Page, prepare_pages, read_origins
-from rendezvous.ledger.crawler.frontier.queue import BATCH_SIZE, MODIFIED, SINCE, Frontier, Link
+from rendezvous.ledger.crawler.frontier.queue import BATCH_SIZE, Frontier, Link
 from rendezvous.ledger.crawler.frontier.visit import Visit
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import ChangeRules, Follow
@@ -29,8 +28,6 @@ from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.crawler.links.skips import PROBLEMS
 from swarm.model import CRAWL_KIND, Refusal, RefusalCode, Status, TaskId
 from swarm.wire import RECHECK_KEY, REQUEST_DIGEST_KEY
-
-__all__ = ["KIND", "MODIFIED", "SINCE", "change_rules", "enqueue_links", "key_of", "revisit_previous_pages"]
 
 #: The task kind whose links are followed. The kind ``crawl`` is reserved for user-defined functions.
 KIND: Final = CRAWL_KIND

@@ -19,8 +19,6 @@ from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.model import Cid, JobId
 from swarm.wire import FieldWarning, SelectorRepair, encode
 
-__all__: list[str] = []
-
 #: The resolution of a warning whose rows the root has repaired.
 APPLIED: Final = "applied"
 

@@ -24,8 +24,6 @@ from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning
 if TYPE_CHECKING:
     from rendezvous.policy.crawler.field_counts import FieldCounts
 
-__all__: list[str] = []
-
 #: A larger run is judged by a sample of this size and by its last pages, where an expired login shows first.
 SAMPLE_PAGES: Final = 1_000
 LAST_PAGES: Final = 20

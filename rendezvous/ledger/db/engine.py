@@ -26,8 +26,6 @@ if TYPE_CHECKING:
 
     LedgerEngine = Engine | SqliteEngine
 
-__all__ = ["describe_other_ledger", "is_shared", "open_engine", "open_reading_engine"]
-
 
 def _parse_location(location: str) -> sa.URL:
     """Parse a SQLAlchemy URL or the path of a SQLite file."""

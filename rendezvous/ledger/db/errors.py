@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     import sqlalchemy as sa
     from sqlalchemy.engine import Engine
 
-__all__ = ["StatementFailed", "driver_message", "is_database_failure", "is_guard", "name_of", "unavailable"]
-
 #: The SQLSTATE classes that a statement's values can cause: invalid data, constraint violations and exceeded limits.
 #: Any other error (missing table, permissions, read-only, disk full, lost session) affects every operation.
 _VALUE_ERROR_CLASSES: Final = frozenset({"22", "23", "54"})

@@ -16,8 +16,6 @@ import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.engine import Engine
 
-__all__: list[str] = []
-
 _HOST_LIST: Final = re.compile(r"(postgres[\w+]*://(?:[^:/]*(?::[^@]*)?@)?+)([^/?@]*,[^/?@]*)([/?].*)?")
 _ADDRESS: Final = re.compile(r"(?:\[([^\]]+)\]|([^:\[\]]+))(?::([0-9]+))?")
 _IS_READ_ONLY: Final = b"SELECT pg_is_in_recovery() OR current_setting('transaction_read_only')::boolean"

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
 
     from rendezvous.ledger.db.engine import LedgerEngine
 
-__all__ = ["Versions", "atomic_file", "copy_sqlite", "migrate", "migration_state"]
-
 log = structlog.get_logger()
 
 #: The interval between progress messages during a long copy.
@@ -168,7 +166,7 @@ def _create(execute: Callable[[str], object], versions: Versions, *, postgres: s
         for statement in SCHEMA_FILE.read_text().split(";\n")[:-1]:  # executescript() would commit first
             execute(statement)
     else:
-        from rendezvous.ledger.db.tables import metadata
+        from rendezvous.ledger.db.schema import metadata
 
         metadata.create_all(postgres, checkfirst=False)
     execute("INSERT INTO last_writer (n, holder) VALUES (1, 0)")

@@ -18,8 +18,6 @@ from psycopg.adapt import Transformer
 from psycopg.errors import Diagnostic, error_from_result
 from psycopg.pq import ExecStatus, Format
 
-__all__ = ["Pipeline", "Reply"]
-
 _PARAMETER: Final = re.compile(r"%\((\w+)\)s")
 #: PostgreSQL type OIDs.
 _BYTES, _BIGINT, _TEXT, _FLOAT, _TEXTS, _BIGINTS = 17, 20, 25, 701, 1009, 1016

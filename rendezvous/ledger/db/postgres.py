@@ -31,21 +31,6 @@ from rendezvous.ledger.db.hosts import follow_primary
 from swarm.errors import ConfigurationError
 from swarm.process.extras import install_hint
 
-__all__ = [
-    "BEGIN_STATEMENTS",
-    "CHANNEL",
-    "WRITE_LOCK",
-    "WRITING_SESSION",
-    "OpenConnections",
-    "acquire_write_lock",
-    "commit_statements",
-    "database_time",
-    "end_silent_sessions",
-    "is_postgres",
-    "lock_key",
-    "open_postgres",
-]
-
 #: The NOTIFY channel that carries the last event ID of each committed group.
 CHANNEL: Final = "swarm_ledger"
 #: The first key of every advisory lock. The second is a hash of the schema name and the lock name.

@@ -23,8 +23,6 @@ from swarm.errors import MalformedInput
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
 
-__all__ = ["MAX_PAGE_SIZE", "Reader", "ReadingDatabase", "parse_cursor"]
-
 #: The maximum number of rows per page.
 MAX_PAGE_SIZE: Final = 1_000
 #: Runs a query with keyword parameters, and yields its rows as named tuples.

@@ -6,8 +6,6 @@ from sqlalchemy import Column, Double, Index, Integer, String, Table
 
 from rendezvous.ledger.db.schema import Number, metadata, partial
 
-__all__: list[str] = []
-
 #: One row, for the latest recovery.
 recovery = Table(
     "recovery",

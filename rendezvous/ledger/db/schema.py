@@ -17,8 +17,6 @@ from sqlalchemy import (
 from sqlalchemy.dialects import sqlite
 from sqlalchemy.schema import CreateIndex, CreateTable, ExecutableDDLElement
 
-__all__ = ["Number", "metadata", "partial", "version"]
-
 metadata = MetaData()
 
 #: Alembic's record of the current revision.

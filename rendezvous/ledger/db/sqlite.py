@@ -16,8 +16,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final, NamedTuple
 
-__all__: list[str] = []
-
 #: The time a statement waits for another process's lock on the database.
 BUSY_TIMEOUT_MS: Final = 5_000
 #: The statements that create an empty ledger, generated from the table definitions by ``scripts/dev/sqlite_schema``.

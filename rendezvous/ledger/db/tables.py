@@ -33,8 +33,6 @@ from rendezvous.ledger.db import (
 from rendezvous.ledger.db.schema import Number, metadata, partial
 from swarm.model import Status
 
-__all__ = ["metadata"]  # and every table
-
 # ── tasks ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 jobs = Table(

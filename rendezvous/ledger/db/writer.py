@@ -28,8 +28,6 @@ from swarm.errors import SwarmError
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
 
-__all__ = ["Sql", "Writer", "open_writer"]
-
 _PARAMETER: Final = re.compile(r"(?<![:\w]):([a-z_]+)\b")
 _LIST: Final = re.compile(r"json_each\(:([a-z_]+)\) AS ([a-z]+)")
 #: A query that looks up each value of a list in one table.
@@ -112,7 +110,7 @@ class Sql:
         """Return a FROM clause that expands a JSON array, or None if a parameter is not a column of the table."""
         from sqlalchemy import URL
 
-        from rendezvous.ledger.db.tables import metadata
+        from rendezvous.ledger.db.schema import metadata
 
         columns = metadata.tables[table].columns
         if not all(name.removeprefix(_GUARD_PREFIX) in columns for name in self.names):

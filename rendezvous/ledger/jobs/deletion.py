@@ -25,8 +25,6 @@ from rendezvous.ledger.tasks.archive import DELETE_BODIES, DELETE_EVENTS, DELETE
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode
 
-__all__: list[str] = []
-
 #: Rows per table and transaction. Polls run between batches.
 BATCH_SIZE: Final = 500
 

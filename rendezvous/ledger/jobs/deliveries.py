@@ -19,8 +19,6 @@ from swarm.model import JobId, Refusal, RefusalCode
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput, expand_placeholders, has_placeholders
 from swarm.wire import decode, encode
 
-__all__: list[str] = []
-
 LEASE_S: Final = 30.0
 #: The delay after a failure doubles from the first value up to the second.
 FIRST_RETRY_S: Final = 5.0

@@ -24,8 +24,6 @@ from swarm.content.calls import Call
 from swarm.content.manifest import ContentRef
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
 
-__all__: list[str] = []
-
 _RECORDED: Final = Sql("""
     SELECT cid FROM input_blocks WHERE job = :job AND input = :input AND cid IN (SELECT value FROM json_each(:cids))
 """)

@@ -13,8 +13,6 @@ from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import JobId
 
-__all__: list[str] = []
-
 #: The timeout for the job of a ``Pool``, which continues after its machine has slept for days.
 POOL_TIMEOUT_S: Final = 30 * 86_400.0
 

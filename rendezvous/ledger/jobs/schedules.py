@@ -28,22 +28,6 @@ from swarm.model import JobId, Refusal, RefusalCode
 from swarm.protocol.schedules import AfterDowntime, Overlap
 from swarm.wire import REQUEST_DIGEST_KEY, Submission, decode
 
-__all__ = [
-    "IS_RUNNING",
-    "AddSchedule",
-    "ChangeSchedule",
-    "DueRun",
-    "NotStarted",
-    "PutPart",
-    "RemoveSchedule",
-    "StartRun",
-    "add",
-    "change",
-    "put_part",
-    "remove",
-    "start",
-]
-
 # Operations
 
 

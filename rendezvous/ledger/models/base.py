@@ -6,10 +6,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from rendezvous.policy.eligibility import WorkerFacts
 from swarm.model import Address
-
-__all__ = ["Answer", "Operation", "Value", "WorkerFacts", "WorkerRef"]
 
 #: The result type of an operation.
 Answer = TypeVar("Answer")

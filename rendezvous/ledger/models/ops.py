@@ -13,7 +13,8 @@ from typing import Any
 import msgspec
 from msgspec import field
 
-from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import Operation, Value, WorkerRef
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.families import PLUGIN, FamilyRules
 from swarm.content.calls import CODE_KIND
 from swarm.content.manifest import ContentRef

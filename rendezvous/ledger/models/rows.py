@@ -16,8 +16,6 @@ from rendezvous.policy.resources import read_resources
 from swarm.model import JobId, Settle, Status, TaskId
 from swarm.wire import Requires, TaskBody
 
-__all__ = ["Loss", "TaskRow", "WorkerRow", "decode_requirements", "encode_body", "encode_requirements", "task_body"]
-
 
 @attrs.frozen
 class Loss:

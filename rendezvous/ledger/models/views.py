@@ -17,17 +17,6 @@ from rendezvous.ledger.models.rows import decode_requirements
 from swarm.model import Actor, Status, Transition
 from swarm.wire import EventView, Requires, ResultView, TaskView
 
-__all__ = [
-    "MIN_EXPIRY_S",
-    "actor_name",
-    "export_task",
-    "ledger_event",
-    "pack",
-    "seen_worker",
-    "task_view",
-    "unpack",
-]
-
 #: Dictionary lookups are faster than enum calls, which matters when reading thousands of another root's events.
 _TRANSITIONS: Final = {transition.value: transition for transition in Transition}
 _STATUSES: Final = {status.value: status for status in Status}

@@ -8,8 +8,6 @@ from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.model import JobId, TaskId
 
-__all__: list[str] = []
-
 #: The number of recent events searched for a worker's attempts. Events have no index by worker, to keep writes cheap.
 EVENTS_SEARCHED: Final = 200_000
 

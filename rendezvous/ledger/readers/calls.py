@@ -24,8 +24,6 @@ from swarm.eth.amounts import compute_wage
 from swarm.model import Cid, JobId, Status, TaskId, Transition
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: The number of a job's latest calls whose attempts are read.
 RECENT_CALLS: Final = 1_000
 #: The number of a job's latest calls that are searched for the slowest.

@@ -12,8 +12,6 @@ from rendezvous.ledger.models.views import result_view
 from swarm.model import JobId
 from swarm.wire.jobs import Completions
 
-__all__: list[str] = []
-
 #: The number of events, of all jobs, that one query scans.
 EVENT_WINDOW: Final = 50_000
 

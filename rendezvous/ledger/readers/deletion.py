@@ -15,8 +15,6 @@ from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import MAX_INT, JobView
 from swarm.wire.jobs import DeletedJobs
 
-__all__: list[str] = []
-
 #: The number of deleted jobs that can share one garbage collection.
 MAX_DELETED_JOBS: Final = 10_000
 

@@ -13,8 +13,6 @@ from swarm.model import JobId
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput
 from swarm.wire import decode
 
-__all__: list[str] = []
-
 MAX_PROBLEMS: Final = 100
 _VIEW: Final = "deliveries.job, deliveries.output, state, written, deliveries.detail, error"
 

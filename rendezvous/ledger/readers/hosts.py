@@ -11,13 +11,12 @@ from typing import Any, Final
 import attrs
 
 from rendezvous.ledger.db.reading import Reader, parse_cursor
-from rendezvous.ledger.state.hosts import EVERYWHERE, bucket_of
+from rendezvous.ledger.state.hosts import bucket_of
+from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.faults import SCOPE_SEPARATOR
 from rendezvous.policy.rate_limit import Bucket
 from swarm.model import TaskId
 from swarm.wire.tasks import NO_HOST
-
-__all__ = ["MAX_COUNT", "DeadLetters", "HostStatus", "SiteReader"]
 
 #: The value at which counting stops.
 MAX_COUNT: Final = 1_000

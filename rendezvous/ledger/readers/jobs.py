@@ -20,8 +20,6 @@ from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page
 from swarm.wire.jobs import MAX_SILENCE_S
 
-__all__ = ["JOBS_SEARCHED", "STEP_S", "FailureSummary", "HostBacklog", "JobReader", "slowest_s"]
-
 MAX_SITES: Final = 100
 #: The number of tasks or host queues sampled to find the hosts that a job is waiting for.
 TASK_SAMPLE: Final = 1_000

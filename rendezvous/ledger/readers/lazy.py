@@ -6,8 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.ledger.tasks.repaired_results import RepairedResultReader
 
-__all__: list[str] = []
-
 #: The methods that ``RunReader`` adds to ``RepairedResultReader``.
 _NAMES: Final = """
     _crawls_of _explain_unseen _find _find_link _find_task _name _repairs_of _skip_details _skip_examples _warnings_of

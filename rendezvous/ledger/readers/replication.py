@@ -7,8 +7,6 @@ from typing import Final
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.policy.replication import Replication
 
-__all__: list[str] = []
-
 #: Without ``pg_read_all_stats``, a user sees a client's name but not whether it replays the WAL. These programs don't.
 _BACKUP_TOOLS: Final = ("pg_basebackup", "pg_receivewal", "barman_receive_wal", "barman_streaming_backup", "wal-g")
 

@@ -11,8 +11,6 @@ from rendezvous.ledger.models.ops import SignedReceipt
 from rendezvous.ledger.models.views import unpack
 from swarm.model import Address, Cid, TaskId
 
-__all__ = ["ResultReader"]
-
 #: Many calls can return the same value, so a plain ``IN`` would read a row for each of them.
 _INLINE_BLOCKS: Final = Sql("""
     SELECT j.value, coalesce(

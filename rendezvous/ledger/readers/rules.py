@@ -24,8 +24,6 @@ from swarm.model import Address, JobId
 from swarm.wire import MAX_INT
 from swarm.wire.tasks import NO_HOST
 
-__all__ = ["RuleReader"]
-
 #: The retries that a pool has asked for are reported only if they wait for this long.
 _QUIET_RETRY_S = 30.0
 _WORKER = "SELECT address, instance FROM workers WHERE n = :n"

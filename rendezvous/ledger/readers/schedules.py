@@ -14,8 +14,6 @@ from swarm.protocol.deliveries import ScheduleOutput
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import Page, Submission
 
-__all__ = ["ScheduleReader"]
-
 #: The limits on runs and on total submission size per read. The last run may exceed the size limit.
 MAX_RUNS: Final = 500
 MAX_RUN_CHARACTERS: Final = 16_000_000

@@ -13,8 +13,6 @@ from swarm.formatting.ids import PART_OF_ID
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.wire import EventView, Page, TaskView
 
-__all__ = ["TaskReader"]
-
 
 class TaskReader(LazyRunReader):
     """The task queries of the ledger reader."""

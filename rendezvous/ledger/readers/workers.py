@@ -20,8 +20,6 @@ from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.model import Address, JobId, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
 
-__all__ = ["CheckedTask", "KeyRow", "SpotChecked", "WorkerReader"]
-
 #: True for a task whose last worker may still report a result. That includes a call whose lease has expired.
 _MAY_COMPLETE = """(
     tasks.status IN ('active', 'cancelled') OR (tasks.status = 'pending' AND tasks.lease_until IS NOT NULL))"""

@@ -16,8 +16,6 @@ from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import TaskRow
 from swarm.model import Cid, JobId, Refusal, Status, TaskId, Transition, Wei
 
-__all__ = ["Money", "PaidTransition"]
-
 
 @attrs.frozen
 class PaidTransition:

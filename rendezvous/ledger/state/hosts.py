@@ -37,8 +37,6 @@ from swarm.wire.tasks import NO_HOST
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
 
-__all__ = ["EVERYWHERE", "HostState", "Hosts", "apply_default_rate_limit", "bucket_of"]
-
 #: Counts changes to the set of hosts with a crawl delay.
 DELAYED: Final = "delayed"
 

@@ -23,8 +23,6 @@ from rendezvous.policy.rate_limit import FOREVER
 from rendezvous.policy.shares import Holding
 from swarm.model import JobId
 
-__all__: list[str] = []
-
 DAY_S: Final = 86_400
 #: The period for which core time is kept and shown.
 USAGE_DAYS: Final = 30

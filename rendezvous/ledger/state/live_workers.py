@@ -11,15 +11,13 @@ from typing import Final
 
 from cachetools import LRUCache
 
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
-from rendezvous.policy.eligibility import Requirements, check_requirements
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.policy.order import Shares
 from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.reachability import SiteReach
 from rendezvous.policy.resources import RoomKeepers
 from rendezvous.policy.versions import WORKER
-
-__all__ = ["LIVE_S", "LiveWorkers"]
 
 #: A worker is live for three 10-second heartbeat intervals after its last poll.
 LIVE_S: Final = 30.0

@@ -28,15 +28,6 @@ from swarm.content.calls import CODE_KIND
 from swarm.formatting.shell import quote
 from swarm.model import Address, Refusal, RefusalCode
 
-__all__ = [
-    "QUARANTINE",
-    "SECOND_ORDER",
-    "RuleCache",
-    "budget_of",
-    "context_of",
-    "record_of",
-]
-
 # Keys in the ``counters`` table.
 OPERATION: Final = "act"  # audit log entries
 RECORD: Final = "record"  # rows created in ``records``

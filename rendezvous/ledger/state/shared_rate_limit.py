@@ -26,8 +26,6 @@ from swarm.errors import ConfigurationError, QueueUnreachable
 if TYPE_CHECKING:
     from swarm.queue.rate_limit import TokenGrant, TokenRequest
 
-__all__ = ["EVERYWHERE", "RETRY_AFTER_S", "SharedRateLimiter", "Tokens", "TokensWanted", "open_shared_rate_limiter"]
-
 log = structlog.get_logger()
 
 #: The wildcard host, whose bucket limits the whole swarm. No URL can have this host.

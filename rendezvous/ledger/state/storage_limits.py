@@ -16,8 +16,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from swarm.formatting.sizes import format_bytes
 from swarm.model import JobId, Refusal, RefusalCode
 
-__all__: list[str] = []
-
 _MEASURE: Final = """
     SELECT CAST(coalesce(sum(size_bytes), 0) AS BIGINT) AS size_bytes FROM (
         SELECT result_bytes AS size_bytes FROM jobs JOIN job_counts ON job = n WHERE {jobs}

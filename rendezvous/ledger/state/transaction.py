@@ -35,8 +35,6 @@ from swarm.errors import SwarmError
 from swarm.model import TERMINAL, TRANSITIONS, Actor, Status, TaskId, Transition
 from swarm.wire import RequestOptions
 
-__all__ = ["IllegalTransition", "MoneyPackage", "Transaction", "load_money"]
-
 #: The lease duration for a task kind is cached for this long, regardless of new samples.
 LEASES_TTL_S: Final = 10.0
 _STATUSES: Final = {status.value: status for status in Status}
@@ -181,8 +179,6 @@ class MoneyPackage(Protocol):
     OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
     #: Creates a transaction's hooks on first use.
     Hooks: Callable[[Transaction], Money]
-    #: Wraps a ``LedgerReader`` with the payment queries.
-    MoneyReader: Callable[[Any], Any]
 
 
 def load_money() -> MoneyPackage:

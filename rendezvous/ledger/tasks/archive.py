@@ -12,8 +12,6 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import ArchiveTasks, ClearLanes
 from rendezvous.ledger.state.transaction import Transaction
 
-__all__ = ["archive_tasks", "delete_empty_queues"]
-
 #: Excludes tasks with a pending payment.
 ARCHIVABLE: Final = Sql("""
     SELECT seq FROM json_each(:ids) AS j JOIN tasks ON tasks.id = j.value JOIN jobs ON jobs.n = tasks.job

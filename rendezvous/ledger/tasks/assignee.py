@@ -14,16 +14,6 @@ from rendezvous.ledger.models.ops import DoneItem, FailedItem
 from rendezvous.ledger.models.rows import TaskRow
 from swarm.model import Cid, Refusal, RefusalCode, Status
 
-__all__ = [
-    "check_lease",
-    "is_live",
-    "lease_ended",
-    "not_found",
-    "repeated_failure",
-    "repeated_release",
-    "repeated_result",
-]
-
 _TERMINAL_PHRASES: Final = {
     Status.COMPLETED: "has completed",
     Status.FAILED: "has failed",

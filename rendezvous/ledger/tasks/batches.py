@@ -13,8 +13,6 @@ from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import JobId
 
-__all__: list[str] = []
-
 #: A condition on a row of ``jobs``.
 AWAITS_BATCH: Final = "EXISTS (SELECT 1 FROM idempotency WHERE idempotency.owner = jobs.id)"
 

@@ -25,8 +25,6 @@ from rendezvous.policy.retry import PASSED_OVER_S, allows_retry
 from rendezvous.policy.spot_checks import View, compare, refetch_rate
 from swarm.model import Actor, Address, Reason, Refusal, RefusalCode, Status, Transition
 
-__all__: list[str] = []
-
 HELD_RUNS: Final = Sql("""
     SELECT fence, worker, address, view, at FROM first_results JOIN workers ON workers.n = first_results.worker
     WHERE seq = :seq ORDER BY fence

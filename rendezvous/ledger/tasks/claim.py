@@ -35,8 +35,6 @@ from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition,
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
 
-__all__ = ["assign", "build_poll_result", "grant"]
-
 #: Request bodies grow by a third in JSON, and a worker accepts 4 MiB per response.
 _MAX_BODY_BYTES_PER_POLL: Final = 2 * 1024 * 1024
 _VIA: Final = {via.value: via for via in Via}

@@ -35,8 +35,6 @@ from swarm.content.manifest import RENDER_LABEL
 from swarm.model import JobId, Refusal
 from swarm.wire import MAX_INT
 
-__all__: list[str] = []
-
 _UNLIMITED: Final = Bucket(tokens=0.0, refilled_at=0.0, rate_per_s=0.0, burst=1.0)
 
 HELD_BY_QUEUE: Final = Sql("""

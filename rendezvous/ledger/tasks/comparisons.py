@@ -9,8 +9,6 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.policy.outvotes import MAX_OTHER_FETCHES, MAX_OWN_FETCHES, Fetch, Verdict, has_broken_parser
 
-__all__ = ["add_fetch", "load_fetches", "misreads_most_pages", "set_verdict"]
-
 INSERT_FETCH: Final = Sql("""
     INSERT INTO comparisons (fence, job, host, worker, is_first, is_misread, at)
     VALUES (:fence, :job, :host, :worker, :is_first, :is_misread, :at)

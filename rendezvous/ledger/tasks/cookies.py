@@ -26,8 +26,6 @@ from swarm.web.cookie_rules import identify, list_shared_domains, to_stored_host
 from swarm.wire import MAX_COOKIES, REQUEST_DIGEST_KEY, Cookie, Login, TaskBody
 from swarm.wire.fetching import CookiesSaved, LoginEvidence
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The limit per job. Cookies for further domains last only as long as their task.

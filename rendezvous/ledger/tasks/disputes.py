@@ -10,8 +10,6 @@ from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import Refusal, RefusalCode
 
-__all__ = ["check_dispute"]
-
 
 def check_spot_check_rules(
     tx: Transaction, requirements: Requirements, worker: WorkerRow, *, host: str | None

@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, cast
 
 from rendezvous.ledger.db.reading import ReadingDatabase
 from rendezvous.ledger.db.writer import Sql, Writer
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.settings import LedgerSettings
@@ -16,10 +16,8 @@ from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import READY_REQUIREMENTS, ReadyTasks
-from rendezvous.policy.eligibility import Requirements, check_requirements
+from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from swarm.model import Refusal, TaskId
-
-__all__ = ["explain_refusals", "read_only_transaction"]
 
 COUNTERS: Final = Sql("SELECT name, value FROM counters")
 #: Counting stops here, because a job may have millions of waiting tasks.

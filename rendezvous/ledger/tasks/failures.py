@@ -24,8 +24,6 @@ from rendezvous.policy.retry import (
 )
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
-__all__ = ["expire", "expire_lease", "fail", "handle_worker_restart", "reconsider_passed_over", "release_task"]
-
 HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')

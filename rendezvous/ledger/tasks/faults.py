@@ -23,8 +23,6 @@ from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.model import Actor, Reason, Refusal, RefusalCode
 from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line
 
-__all__: list[str] = []
-
 #: A worker has a record only if it has failed a call. The record also changes with its next result.
 _OTHER_FAILURES: Final = Sql("""
     SELECT held_until FROM records WHERE host = :host AND worker <> :worker AND changed_at > :since

@@ -14,8 +14,6 @@ from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import JobId
 
-__all__: list[str] = []
-
 _WAS_DELETED: Final = Sql("SELECT n FROM acts WHERE act = 'deleted' AND subject = :subject LIMIT 1")
 #: The key of an intent is ``TASK:GENERATION``. The range lets the query use its index.
 _LAST_GENERATION: Final = Sql("""

@@ -26,8 +26,6 @@ from rendezvous.policy.claim_limits import CONNECTED_BONUS_S
 from rendezvous.policy.eligibility import Requirements
 from swarm.wire.workers import TaskFilter
 
-__all__: list[str] = []
-
 #: Each read of a queue goes this many times deeper than the last, so a claim needs only a few reads.
 READ_AHEAD_FACTOR: Final = 4
 

@@ -11,7 +11,7 @@ from collections import Counter, deque
 from collections.abc import Sequence
 from typing import Final
 
-from rendezvous.ledger.models.base import Operation, Value, WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
@@ -20,11 +20,9 @@ from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import READY_REQUIREMENTS, ReadyTasks
-from rendezvous.policy.eligibility import Requirements, check_requirements
+from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from swarm.model import TaskId
 from swarm.wire import MAX_OFFERS_PER_MESSAGE, Offer
-
-__all__: list[str] = []
 
 #: Each worker in a trial can cost a few queries, so a large fleet is tried in groups until one gets offers.
 WORKERS_PER_TRIAL: Final = 32

@@ -31,8 +31,6 @@ from rendezvous.policy.quarantine import (
 from rendezvous.policy.rate_limit import slow_down
 from swarm.model import Actor, Status, TaskId, Transition
 
-__all__ = ["Report", "handle_block_report", "record_accepted_result", "record_lost_lease", "requeue_held"]
-
 #: The actor name for automatic actions in the audit log.
 POLICY = "policy"
 

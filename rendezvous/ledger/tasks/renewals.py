@@ -18,8 +18,6 @@ from rendezvous.policy.retry import longest_call_hold_s, longest_hold_s
 from swarm.model import Actor, Status, Transition
 from swarm.wire.tasks import MAX_RUN_S, NO_HOST
 
-__all__: list[str] = []
-
 _ACTIVE_WITHOUT_URLS: Final = Sql(f"""
     SELECT tasks.seq FROM tasks JOIN lanes ON lanes.n = tasks.lane JOIN hosts ON hosts.n = lanes.host
     WHERE tasks.status = 'active' AND hosts.host = '{NO_HOST}'

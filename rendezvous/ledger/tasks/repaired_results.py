@@ -10,8 +10,6 @@ from rendezvous.ledger.db.reading import Reader
 from swarm.model import Cid
 from swarm.wire import ResultView
 
-__all__: list[str] = []
-
 
 class RepairedResultReader(Reader):
     """The queries that every list of results passes through."""

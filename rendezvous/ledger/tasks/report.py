@@ -76,8 +76,6 @@ from swarm.stored_text import MOVED_DETAIL
 from swarm.web.capture import NO_ROUTE
 from swarm.wire.codec import fit_report
 
-__all__ = ["PollState", "process_reports", "renew_lease"]
-
 #: The number of boot IDs stored per worker. A late poll from an earlier boot must not take the current boot's leases.
 MAX_BOOTS: Final = 8
 

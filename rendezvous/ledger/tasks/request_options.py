@@ -21,8 +21,6 @@ from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions
 if TYPE_CHECKING:
     from cryptography.fernet import Fernet
 
-__all__ = ["SAVE_REQUEST", "build_request_row", "decrypt", "delete_finished_secrets", "encrypt", "request_of"]
-
 #: How long secrets outlast a job's last completed task. The field guard sees that task a few seconds later, and may
 #: then recheck pages with the job's options and cookies. The documentation promises deletion within a minute.
 SECRET_RETENTION_S: Final = 45.0

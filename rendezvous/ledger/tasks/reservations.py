@@ -15,8 +15,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from swarm.model import TERMINAL, Actor, Status, TaskId
 
-__all__: list[str] = []
-
 #: Workers keep a result for this long after its lease has ended.
 RESERVED_S: Final = 3600.0
 #: A worker that has been silent for this long no longer counts as having returned.

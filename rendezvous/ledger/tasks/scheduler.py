@@ -11,7 +11,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.job_queues import JobState
@@ -29,6 +28,7 @@ from rendezvous.policy.eligibility import (
     NEEDS_URLS,
     OTHER_SENDERS,
     Requirements,
+    WorkerFacts,
     check_requirements,
     check_reward,
     check_vouchers,
@@ -37,8 +37,6 @@ from rendezvous.policy.eligibility import (
 from rendezvous.policy.resources import check_size
 from swarm.formatting.counts import number_of
 from swarm.model import Refusal, RefusalCode, Status
-
-__all__ = ["HELD_COUNTS", "ReadyTasks"]
 
 #: The number of paused or underpaid tasks that one transaction may set aside, in tens of milliseconds.
 MAX_PARKED: Final = 1_000

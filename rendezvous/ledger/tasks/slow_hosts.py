@@ -18,8 +18,6 @@ from rendezvous.policy.eligibility import Requirements
 from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S, SOON_S, is_slow, next_share
 from swarm.wire.tasks import NO_HOST
 
-__all__ = ["other_work", "record_duration", "record_slow_leases"]
-
 #: The maximum number of hosts whose moving average is tracked.
 MAX_TRACKED_HOSTS: Final = 10_000
 #: The cache lifetime of ``other_work``, which every potential grant for a slow host calls.

@@ -43,8 +43,6 @@ from rendezvous.policy.spot_checks import (
 )
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 
-__all__ = ["discard_held_results", "hold_for_confirmation", "hold_misread", "record_passed_check", "reject_result"]
-
 #: The API server saw enough funds for another fetch, but they are gone. It will decide again.
 FUNDS_SPENT: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the job's funds changed during the spot check; report this result again", 2.0

@@ -37,8 +37,6 @@ from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, T
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
 
-__all__ = ["Job", "dedupe_digest", "holders_of", "jobs_by_id", "stored_responses", "submit", "take_key"]
-
 JOBS: Final = Sql("""
     SELECT n, jobs.id, owner, settle, is_trusted_only, max_running
     FROM json_each(:ids) AS j JOIN jobs ON jobs.id = j.value

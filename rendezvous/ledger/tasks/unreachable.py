@@ -24,8 +24,6 @@ from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import NETWORK_REASONS, Actor, Reason
 from swarm.wire.workers import to_line
 
-__all__: list[str] = []
-
 #: A TLS error can come from the worker's own clock, certificates or network.
 _UNREACHED_REASONS: Final = NETWORK_REASONS | {Reason.TLS}
 #: Failures that concern only the page, and show that the site serves this worker.

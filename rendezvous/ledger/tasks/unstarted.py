@@ -9,8 +9,6 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import Status, Transition
 
-__all__: list[str] = []
-
 #: The detail of a release that the worker has marked as unstarted. It is stored and compared, so it must not change.
 UNSTARTED: Final = "not started, because the worker was installing what it needs"
 

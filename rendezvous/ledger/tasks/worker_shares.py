@@ -12,8 +12,6 @@ from rendezvous.policy.eligibility import Requirements, WorkerFacts
 from rendezvous.policy.shares import PREFETCH_S, Contender, choose_contender
 from swarm.content.calls import LOCAL_KIND
 
-__all__: list[str] = []
-
 #: The next task of a queue, as (rank, seq, queue number).
 HeapEntry = tuple[float, int, int]
 Heap = list[HeapEntry]

@@ -2,5 +2,3 @@
 
 May import the ledger's other packages and lower layers. The root loads it on first use.
 """
-
-__all__: list[str] = []

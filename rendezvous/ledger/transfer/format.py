@@ -22,8 +22,6 @@ from swarm.wire.base import CidText, Count, NameText, TaskIdText, WeiText
 from swarm.wire.jobs import SelectorRepair
 from swarm.wire.tasks import OnDrop
 
-__all__: list[str] = []
-
 _Flag = Literal[0, 1] | None
 _SmallCount = Annotated[int, Meta(ge=0, lt=2**31)]
 

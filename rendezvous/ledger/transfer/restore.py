@@ -47,8 +47,6 @@ from swarm.model import CRAWL_KIND, TERMINAL, JobId, Refusal, RefusalCode, Statu
 from swarm.wire import REQUEST_DIGEST_KEY, FieldWarning, encode
 from swarm.wire.jobs import PARTLY_IMPORTED
 
-__all__: list[str] = []
-
 _PARTIAL: Final = "only part of the job was imported (import the whole file)"
 _EARLIER: Final = (
     "the job comes from an export of 0.5.0 or earlier, or a filtered file, which lacks its settings and finished tasks"

@@ -35,8 +35,6 @@ from rendezvous.ledger.transfer.format import (
 from rendezvous.policy.pauses import THE_IMPORT
 from swarm.wire.tasks import MAX_EXPIRY_S
 
-__all__: list[str] = []
-
 _RowT = TypeVar("_RowT", bound=Row)
 
 _UNFINISHED_JOBS: Final = f"""

@@ -13,5 +13,3 @@ may have the task, and delivers the result without another reward. Paid work res
 has sent its statement, every payment is explained, and no limit is exceeded. Otherwise the operator decides
 (``report``).
 """
-
-__all__: list[str] = []

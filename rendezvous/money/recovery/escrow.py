@@ -11,8 +11,6 @@ from rendezvous.money.ops import IntentKind, IntentState
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import Address, Cid, TaskId
 
-__all__: list[str] = []
-
 _INTENT: Final = Sql("SELECT kind, state, payee, output FROM intents WHERE slot = :slot AND key = :key")
 _PUT_INTENT: Final = Sql("""
     INSERT INTO intents (n, slot, key, kind, sender, task, generation, amount_wei, payee, output, state, tries, delays,

@@ -24,8 +24,6 @@ from rendezvous.money.recovery.payments import Payments
 from rendezvous.money.recovery.tasks import DELETE_HELD
 from swarm.model import TERMINAL, Address, Cid, Wei
 
-__all__: list[str] = []
-
 _NEW_FUNDINGS: Final = Sql("SELECT task, generation FROM intents WHERE n > :after AND kind = 'create' AND task <> ''")
 _IS_HELD: Final = Sql("SELECT fence FROM held_payments WHERE task = :task AND generation = :generation")
 _REQUEUE_REFUND: Final = Sql("""

@@ -33,8 +33,6 @@ from rendezvous.money.recovery.rows import (
 from rendezvous.money.recovery.tasks import FIRST_SPARE_GENERATION, HELD, PaidTasks
 from swarm.model import Address, Cid
 
-__all__: list[str] = []
-
 #: Payments per transaction. Each takes about twenty statements.
 _BATCH: Final = 250
 

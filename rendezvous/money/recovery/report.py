@@ -24,8 +24,6 @@ from rendezvous.money.recovery.tasks import PaidTasks
 from swarm.eth.amounts import show_wei
 from swarm.model import Address, Refusal, RefusalCode, TaskId, Wei
 
-__all__: list[str] = []
-
 #: The reason that keeps a sender stopped after a recovery in which no worker confirmed that the ledger went back. It is
 #: the only one that ``swarm-root wallet resume`` ends.
 KEY_SHARED: Final = "another program may have the key; its transactions so far are accounted for"

@@ -12,8 +12,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.money.recovery.escrow import Funding
 from swarm.model import Address, Cid, JobId, TaskId
 
-__all__: list[str] = []
-
 _COLUMNS: Final = """
     task, result, generation, job, owner, payee, reward_wei, on_channels, is_held, fence, confirms, worker, state,
     voucher, delivery

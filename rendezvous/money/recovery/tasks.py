@@ -28,8 +28,6 @@ from rendezvous.money.recovery.rows import (
 )
 from swarm.model import TERMINAL, Address, Cid, JobId, Status, TaskId, Wei
 
-__all__: list[str] = []
-
 #: A reward whose generation has gone to another worker gets a spare one, far from those that tasks count through.
 FIRST_SPARE_GENERATION: Final = 1_000_000
 

@@ -2,5 +2,3 @@
 
 It imports no other part of the root, and does no I/O.
 """
-
-__all__: list[str] = []

@@ -7,11 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.policy.crawler.fields import EMPTY, Drop, find_drop, has_vanished, trim_series, type_letter, url_pattern
+from rendezvous.policy.crawler.fields import EMPTY, Drop, find_drop, has_vanished, trim_series, type_letter
 from swarm.crawler.extract.fields import AUTO, source_of
+from swarm.crawler.links.patterns import url_pattern
 from swarm.formatting.terminal import escape_line
-
-__all__ = ["Example", "FieldCount", "FieldCounts", "Recheck", "page_letter"]
 
 #: The limit per job, across all URL patterns and fields. A typical site has about 20 patterns.
 MAX_SERIES: Final = 600

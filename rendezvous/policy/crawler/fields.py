@@ -19,10 +19,6 @@ from typing import Any, Final
 
 import attrs
 
-from swarm.crawler.links.patterns import url_pattern
-
-__all__ = ["EMPTY", "TYPES", "Drop", "find_drop", "has_vanished", "trim_series", "type_letter", "url_pattern"]
-
 EMPTY: Final = "-"
 #: The meaning of each letter in a series.
 TYPES: Final = {EMPTY: "nothing", "n": "number", "t": "text", "d": "date", "u": "URL", "l": "list", "o": "object"}

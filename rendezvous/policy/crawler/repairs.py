@@ -11,8 +11,6 @@ from rendezvous.policy.crawler.fields import EMPTY, TYPES
 from swarm.content.steps import DETAIL_URL, is_counted, selectors_of
 from swarm.wire import ROW_SELECTOR, FieldWarning, JobView, SelectorRepair
 
-__all__: list[str] = []
-
 #: The selectors that are options of their own.
 OPTIONS: Final = {ROW_SELECTOR: "each", DETAIL_URL: "detail"}
 

@@ -16,8 +16,6 @@ import attrs
 from swarm.crawler.links.patterns import FEW_PAGES, is_unrelated, url_pattern
 from swarm.formatting.counts import number_of
 
-__all__: list[str] = []
-
 LOGIN_REJECTED: Final = "did not complete the login"
 #: Each item may link to several members-only actions, such as "edit", "report" and "add to wish list".
 MAX_BLOCKED_PER_ROW: Final = 4

@@ -2,5 +2,3 @@
 
 It may import any part of ``swarm.cli`` except ``worker``, to follow a job and write its rows.
 """
-
-__all__: list[str] = []

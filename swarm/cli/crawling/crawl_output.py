@@ -17,7 +17,7 @@ from swarm.cli.progress import progress_shown, show_progress
 from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import has_content, report_kept_output
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
-from swarm.crawler.jobs.options import Part, options_of
+from swarm.crawler.jobs.options import options_of
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.outputs.formats import write_rows
@@ -29,14 +29,13 @@ from swarm.crawler.reports.decisions import ExitCode, exit_code
 from swarm.errors import BadRun
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
+from swarm.jobs.option_types import Part
 from swarm.jobs.report import JobReport, Severity
 from swarm.jobs.runner import Run
 from swarm.storage.outfile import clean_up_on_signals
 
 if TYPE_CHECKING:
     from swarm.client import Result
-
-__all__: list[str] = []
 
 
 def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> int:

@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from swarm.cli.base import EXIT_FIELD_DROPPED, EXIT_INTERRUPTED, is_logged_in, print_error, print_warning
+from swarm.cli.base import EXIT_FIELD_DROPPED, is_logged_in, print_warning
 from swarm.cli.crawling.crawl_output import write_crawl
 from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.local import keeps_running, open_swarm
@@ -20,16 +20,15 @@ from swarm.cli.results.fields import announce_held_rows
 from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
 from swarm.errors import ConfigurationError, JobPaused
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
+from swarm.jobs.option_types import Part
 from swarm.jobs.runner import open_run
+from swarm.process.command_line import EXIT_INTERRUPTED, print_error
 from swarm.wire import RequestOptions, Submission
-
-__all__: list[str] = []
 
 
 def run_crawl(definition: JobDefinition) -> int:

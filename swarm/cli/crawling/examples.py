@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import EXIT_REFUSED, print_error
+from swarm.cli.base import EXIT_REFUSED
+from swarm.process.command_line import print_error
 
 if TYPE_CHECKING:
     from swarm.client import Client

@@ -32,8 +32,6 @@ from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.storage.outfile import clean_up_on_signals
 from swarm.wire import decode, encode
 
-__all__: list[str] = []
-
 #: The root's requests take priority over an export.
 NICENESS: Final = 10
 

@@ -16,10 +16,9 @@ from swarm.cli.options.job import check_job, define_job, is_job_file, open_job_f
 from swarm.cli.options.output import NO_OUTPUT
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.files import JobFile
-from swarm.crawler.jobs.options import OPTIONS, Kind, Part, options_of
+from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
-
-__all__: list[str] = []
+from swarm.jobs.option_types import Kind, Part
 
 #: Only their flags are used here.
 COMMANDS: Final = {"crawl": crawl, "submit": submit}

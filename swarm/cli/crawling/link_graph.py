@@ -19,8 +19,6 @@ from swarm.wire import RECHECK_KEY, decode
 if TYPE_CHECKING:
     from swarm.client import Client, Result
 
-__all__: list[str] = []
-
 #: The graph is kept in memory, so larger crawls get none.
 MAX_ANALYSED_PAGES: Final = 20_000
 

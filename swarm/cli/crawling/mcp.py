@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarm.cli.base import Command, is_logged_in
+from swarm.cli.base import is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import open_swarm
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Part, options_of
+from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
+from swarm.jobs.option_types import Part
+from swarm.process.command_line import Command
 from swarm.process.extras import install_hint
 
 if TYPE_CHECKING:
     from swarm.client import Client
-
-__all__: list[str] = []
 
 _OPTIONS: Final = (
     OPTIONS["purpose"]._replace(default="ai-input"),

@@ -13,17 +13,19 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from swarm.cli.base import Command, LazyGroup, as_json, connect, is_logged_in
+from swarm.cli.base import LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
-from swarm.cli.output import broken_text, counts_text, number_of, print_json, print_json_lines
+from swarm.cli.output import broken_text, counts_text, print_json, print_json_lines
 from swarm.cli.references import find_job
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
+from swarm.formatting.counts import number_of
 from swarm.formatting.ids import shorten_id
+from swarm.process.command_line import Command
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import REQUEST_DIGEST_KEY

@@ -23,8 +23,6 @@ from swarm.web.exposure import has_secrets
 from swarm.wire import Submission
 from swarm.wire.base import EXPOSURE_WARNING
 
-__all__: list[str] = []
-
 
 @contextmanager
 def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, Any]) -> Iterator[Submission]:

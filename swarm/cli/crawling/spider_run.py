@@ -11,7 +11,7 @@ from pathlib import Path
 import attrs
 import click
 
-from swarm.cli.base import EXIT_INTERRUPTED, EXIT_REFUSED, print_warning
+from swarm.cli.base import EXIT_REFUSED, print_warning
 from swarm.cli.local import open_swarm
 from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.output import failure_text
@@ -19,7 +19,6 @@ from swarm.client import Client
 from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_submission
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawler.reports.failures import report_requests
@@ -31,12 +30,12 @@ from swarm.eth.job_costs import PaidJob
 from swarm.formatting.counts import number_of
 from swarm.jobs.limits import check_limit
 from swarm.jobs.locks import hold_lock
+from swarm.jobs.option_types import Part
 from swarm.jobs.runner import Run, Warn, open_run
 from swarm.model import JobId, Reason
+from swarm.process.command_line import EXIT_INTERRUPTED
 from swarm.wire import Requires
 from swarm.wire.tasks import NewJob
-
-__all__: list[str] = []
 
 
 @attrs.define

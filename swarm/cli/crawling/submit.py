@@ -6,9 +6,10 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, as_json
+from swarm.cli.base import as_json
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.job import job_options
+from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
     from swarm.crawler.jobs.definition import JobDefinition

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import click
 
-from swarm.cli.base import EXIT_INTERRUPTED, is_logged_in, print_warning
+from swarm.cli.base import is_logged_in, print_warning
 from swarm.cli.jobs.watch import watch_job
 from swarm.cli.local import open_swarm
 from swarm.cli.options.output import read_job_target
@@ -25,7 +25,6 @@ from swarm.client import Receipt
 from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_submission, build_template
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.columns import COLUMNS_KEY
 from swarm.crawler.outputs.rows import URL_FIELDS
@@ -35,13 +34,13 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
 from swarm.jobs.locks import state_directory
+from swarm.jobs.option_types import Part
 from swarm.jobs.runner import Run, open_run
+from swarm.process.command_line import EXIT_INTERRUPTED
 from swarm.storage.outfile import clean_up_on_signals
 from swarm.stored_text import names_unknown_field
 from swarm.urls.canonical import host_of
 from swarm.wire import MAX_META_BYTES, RequestOptions, Submission, encode
-
-__all__: list[str] = []
 
 MIN_TASKS_FOR_PROGRESS: Final = 2_000
 

@@ -10,7 +10,6 @@ import attrs
 import click
 import orjson
 
-from swarm.cli.output import number_of
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract import analyses
 from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
@@ -25,14 +24,13 @@ from swarm.crawler.jobs.definition import format_arguments
 from swarm.crawler.reports.catalog import NUMBER_REMEDY
 from swarm.errors import MalformedInput
 from swarm.formatting import shell
+from swarm.formatting.counts import number_of
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.encodings import decode
 
 if TYPE_CHECKING:
     from swarm.crawler.executors.render import RenderedCapture
     from swarm.crawler.parsing.parser import Parser
-
-__all__: list[str] = []
 
 MAX_SHOWN_CHARS: Final = 80
 

@@ -17,7 +17,7 @@ import click
 import orjson
 
 from swarm.api.results import SCREENSHOT, WARNING, name_screenshot
-from swarm.cli.base import EXIT_REFUSED, Command, is_logged_in, print_error, print_warning
+from swarm.cli.base import EXIT_REFUSED, is_logged_in, print_warning
 from swarm.cli.crawling.examples import apply_examples
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import warn_of_ignored_proxy
@@ -27,12 +27,14 @@ from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import InputOptions, is_file, open_urls
 from swarm.cli.tables import print_pairs
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
-from swarm.crawler.jobs.options import OPTIONS, Part
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.outputs.columns import merge_columns
 from swarm.crawler.outputs.formats import write_rows
 from swarm.crawler.outputs.rows import URL_FIELDS
 from swarm.crawler.reports.failures import find_advice
 from swarm.formatting import shell
+from swarm.jobs.option_types import Part
+from swarm.process.command_line import Command, print_error
 from swarm.storage.outfile import open_outfile
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 

@@ -2,5 +2,3 @@
 
 Of the other command packages, it may import only ``cli.results``.
 """
-
-__all__: list[str] = []

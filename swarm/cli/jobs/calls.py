@@ -26,8 +26,6 @@ from swarm.wire.summaries import CallSummary, RunTimes
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 MAX_WORKERS: Final = 20
 MAX_OUTPUT_LINES: Final = 20
 

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, is_logged_in, print_notice
-from swarm.cli.output import number_of, print_json
+from swarm.cli.base import as_json, connect, is_logged_in, print_notice
+from swarm.cli.output import print_json
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
+from swarm.formatting.counts import number_of
+from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
     from swarm.client import Client

@@ -6,9 +6,10 @@ import sys
 
 import click
 
-from swarm.cli.base import Command, connect, expect_job, is_logged_in, job_argument
+from swarm.cli.base import connect, expect_job, is_logged_in, job_argument
 from swarm.cli.references import latest_job
 from swarm.formatting.terminal import fit
+from swarm.process.command_line import Command
 
 
 @click.command(cls=Command, examples=[("pause the latest job", "swarm pause"), ("pause another", "swarm pause JOB")])

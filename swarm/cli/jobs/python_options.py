@@ -13,8 +13,6 @@ from typing import Any, Final, NamedTuple, NoReturn
 from swarm.dropin.launcher.launch import launch_program
 from swarm.errors import SwarmError
 
-__all__: list[str] = []
-
 
 class Option(NamedTuple):
     """An option. Without a metavar or choices, it is a flag."""

@@ -8,11 +8,13 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarm.cli.base import EXIT_REFUSED, Command, connect, expect_job, is_logged_in, print_error, print_notice
-from swarm.cli.output import format_size, number_of
+from swarm.cli.base import EXIT_REFUSED, connect, expect_job, is_logged_in, print_notice
+from swarm.cli.output import format_size
 from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.formatting.counts import number_of
 from swarm.model import RefusalCode
+from swarm.process.command_line import Command, print_error
 
 if TYPE_CHECKING:
     from swarm.client import Client

@@ -6,14 +6,13 @@ from http import HTTPStatus
 
 import click
 
-from swarm.cli.base import Command, as_json, connect, print_notice
+from swarm.cli.base import as_json, connect, print_notice
 from swarm.cli.output import print_json_lines
 from swarm.cli.tables import Short, print_table
 from swarm.errors import ApiError, SwarmError
 from swarm.formatting.ids import shorten_address, shorten_id
+from swarm.process.command_line import Command
 from swarm.wire.summaries import SearchMatch, SearchResults
-
-__all__: list[str] = []
 
 
 @click.command(

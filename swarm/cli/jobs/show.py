@@ -13,9 +13,9 @@ from urllib.parse import unquote
 import click
 import msgspec
 
-from swarm.cli.base import Command, as_json, connect, expect_job, explain_not_found, print_notice
+from swarm.cli.base import as_json, connect, expect_job, explain_not_found, print_notice
 from swarm.cli.jobs import calls
-from swarm.cli.output import age, broken_text, counts_text, format_size, format_time, print_json, print_json_lines
+from swarm.cli.output import broken_text, counts_text, format_size, format_time, print_json, print_json_lines
 from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
@@ -26,11 +26,13 @@ from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
 from swarm.eth.descriptions import describe_budget, describe_cost, describe_step, merge_steps
+from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.formatting.terminal import fit
 from swarm.jobs.code_workers import explain_empty_job
 from swarm.jobs.report import JobReport
 from swarm.model import TERMINAL, RefusalCode, Status
+from swarm.process.command_line import Command
 from swarm.stored_text import split_traceback, states_delay
 from swarm.wire import EventView, JobView, TaskView
 from swarm.wire.summaries import CallSummary

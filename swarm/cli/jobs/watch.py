@@ -11,19 +11,10 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from swarm.cli.base import (
-    EXIT_FIELD_DROPPED,
-    EXIT_INTERRUPTED,
-    Command,
-    as_json,
-    expect_job,
-    job_argument,
-    print_error,
-    print_notice,
-)
+from swarm.cli.base import EXIT_FIELD_DROPPED, as_json, expect_job, job_argument, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, keeps_running, local_options, open_swarm
-from swarm.cli.output import counts_text, failure_text, number_of, print_json_lines
+from swarm.cli.output import counts_text, failure_text, print_json_lines
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
 from swarm.cli.references import latest_job
@@ -33,8 +24,10 @@ from swarm.crawler.reports.builder import MAX_JUDGED_TASKS, read_report
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawler.reports.status import report_status
 from swarm.errors import JobPaused, UnreachableError
+from swarm.formatting.counts import number_of
 from swarm.jobs.report import UNCHECKED, JobReport
 from swarm.model import Status
+from swarm.process.command_line import EXIT_INTERRUPTED, Command, print_error
 
 if TYPE_CHECKING:
     from swarm.client import Client

@@ -2,5 +2,3 @@
 
 It imports no other command package.
 """
-
-__all__: list[str] = []

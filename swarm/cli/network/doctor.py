@@ -16,11 +16,12 @@ import click
 
 from swarm.api.address import normalize_root_url
 from swarm.api.profile import profile_path, read_profile
-from swarm.cli.base import EXIT_REFUSED, Command, as_json, is_logged_in
+from swarm.cli.base import EXIT_REFUSED, as_json, is_logged_in
 from swarm.cli.output import print_json_lines
 from swarm.doctor.finding import Finding, Verdict, from_error, warning, wrong
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting.terminal import escape_line, fit, unwrap
+from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
     from swarm.doctor.plan import Check

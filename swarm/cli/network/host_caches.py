@@ -13,8 +13,6 @@ from swarm.dropin.hosts.places import Place
 from swarm.dropin.hosts.setup import HOME_CACHE
 from swarm.dropin.hosts.shell import HostError, Shell
 
-__all__: list[str] = []
-
 #: This leaves time to enter a password, but one host that is down does not hold up a list for minutes.
 _LISTING_LOGIN_S: Final = 20.0
 #: It makes the cache's directories the shell's arguments. Another user may have created one in a temporary directory.

@@ -13,7 +13,7 @@ from typing import Final
 import click
 import msgspec
 
-from swarm.cli.base import EXIT_REFUSED, Command, print_error, print_notice
+from swarm.cli.base import EXIT_REFUSED, print_notice
 from swarm.cli.network.host_caches import delete_cache, measure_cache
 from swarm.cli.tables import print_table
 from swarm.dropin.hosts.places import Place, resolve_places
@@ -29,9 +29,8 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 from swarm.formatting.sizes import format_bytes
+from swarm.process.command_line import Command, print_error
 from swarm.protocol.identity import write_private
-
-__all__: list[str] = []
 
 _CONSEQUENCES: Final = """While one of your programs uses an added host, that host can:
   - read any of your files that it asks for, except keys and hidden files,

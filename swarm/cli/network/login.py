@@ -11,8 +11,9 @@ import click
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.api.login import KEY_VARIABLE, URL_VARIABLE
 from swarm.api.profile import Profile, is_plain, profile_path, roots_path, write_profile
-from swarm.cli.base import Command, print_warning
+from swarm.cli.base import print_warning
 from swarm.errors import ConfigurationError
+from swarm.process.command_line import Command
 
 
 @click.command(

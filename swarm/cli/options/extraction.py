@@ -8,11 +8,9 @@ from typing import Any
 
 from swarm.cli.base import is_logged_in, print_notice
 from swarm.cli.flags import add_flags
-from swarm.cli.output import number_of
 from swarm.content.manifest import SCHEMA_VIOLATION
-from swarm.crawler.jobs.definition import JobDefinition, split_pairs
-
-__all__ = ["extraction_options", "report_invalid_rows", "split_pairs", "task_spec", "valid_rows"]
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.formatting.counts import number_of
 
 
 def extraction_options(command: Callable[..., Any]) -> Callable[..., Any]:

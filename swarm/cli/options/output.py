@@ -22,8 +22,6 @@ from swarm.errors import ConfigurationError
 if TYPE_CHECKING:
     from swarm.crawler.jobs.definition import JobDefinition
 
-__all__ = ["output_options", "target_of", "without_ids"]
-
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
 #: The columns that link a row to its task and result.

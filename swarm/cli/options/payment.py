@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import is_logged_in, print_warning
-from swarm.cli.output import number_of
 from swarm.errors import ApiError, ConfigurationError
 from swarm.eth.amounts import show_wei
 from swarm.eth.job_costs import PaidJob, find_warnings
+from swarm.formatting.counts import number_of
 from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:

@@ -8,11 +8,9 @@ from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from typing import Final
 
-from swarm.crawler.jobs.options import Option
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
-
-__all__: list[str] = []
+from swarm.jobs.option_types import Option
 
 #: A host name or an IP address, with any port and path. ``span.price`` and the like are selectors.
 _ADDRESS: Final = re.compile(

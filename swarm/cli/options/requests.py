@@ -17,14 +17,13 @@ from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
 from swarm.crawler.extract.parse import check_selectors
-from swarm.crawler.jobs.options import Part, options_of
+from swarm.crawler.jobs.options import options_of
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.jobs.limits import check_limit
+from swarm.jobs.option_types import Part
 from swarm.urls.canonical import host_of, with_scheme
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
-
-__all__ = ["RequestArguments", "check_one_site", "request_options"]
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 

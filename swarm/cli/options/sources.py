@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from swarm.crawler.inputs.lists import InvalidLine, UrlList
     from swarm.crawler.jobs.definition import JobDefinition
 
-__all__ = ["Urls", "columns_option", "encoding_option", "is_file", "open_urls", "url_column_option"]
-
 #: An argument that contains this is a URL, never a file name.
 SCHEME: Final = "://"
 STDIN: Final = "-"

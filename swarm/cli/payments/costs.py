@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire.payments import JobCost
 
-__all__: list[str] = []
-
 
 def find_cost(client: Client, job: str) -> JobCost | None:
     """Return a job's cost, or None if it involves no money or the root is too old to report it."""

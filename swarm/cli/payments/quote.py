@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, acceptance_option, as_json, connect, print_notice
+from swarm.cli.base import acceptance_option, as_json, connect, print_notice
 from swarm.cli.flags import add_flags
 from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.options.sources import InputOptions, encoding_option, open_urls, url_column_option
@@ -16,6 +16,7 @@ from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.eth.job_costs import PaidJob, read_gas_price
 from swarm.formatting.counts import number_of
 from swarm.model import Settle
+from swarm.process.command_line import Command
 from swarm.protocol.refetches import estimate_refetches
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import click
 import msgspec
 
-from swarm.cli.base import Command, connect, expect_job, expect_task, explain_not_found, print_error, print_notice
+from swarm.cli.base import connect, expect_job, expect_task, explain_not_found, print_notice
 from swarm.cli.output import print_json
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, explain_piped_archive, ipfs_options, is_archive
@@ -22,6 +22,7 @@ from swarm.eth.amounts import show_wei
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.terminal import unwrap
 from swarm.model import MAX_TIMESTAMP, RefusalCode, Status
+from swarm.process.command_line import Command, print_error
 from swarm.storage.outfile import check_outfile, open_outfile
 
 if TYPE_CHECKING:

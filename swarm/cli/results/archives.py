@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 
 from swarm.cli.base import Decorated, connect, print_warning
-from swarm.cli.output import number_of
 from swarm.cli.references import latest_job
 from swarm.crawler.links.skips import DESCRIPTIONS, HEURISTIC_SKIPS, Skip
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.formatting.counts import number_of
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from swarm.crawler.outputs.car.writer import WrittenArchive
     from swarm.storage.kubo_node import KuboNode
     from swarm.wire import JobView
-
-__all__: list[str] = []
 
 SCHEME: Final = "ipfs://"
 DEFAULT_NODE: Final = "/ip4/127.0.0.1/tcp/5001"

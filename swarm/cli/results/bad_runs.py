@@ -5,15 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.cli.base import print_error
 from swarm.crawler.outputs.target import TABLE, Target
 from swarm.formatting import shell
+from swarm.process.command_line import print_error
 
 if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.errors import BadRun
-
-__all__: list[str] = []
 
 
 def has_content(target: Target) -> bool:

@@ -17,16 +17,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
-from swarm.cli.base import (
-    EXIT_INTERRUPTED,
-    Command,
-    connect,
-    expect_job,
-    explain_not_found,
-    job_argument,
-    print_notice,
-    print_warning,
-)
+from swarm.cli.base import connect, expect_job, explain_not_found, job_argument, print_notice, print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.output import show_live
@@ -56,6 +47,7 @@ from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
 from swarm.model import DISCARDED, Status
+from swarm.process.command_line import EXIT_INTERRUPTED, Command
 from swarm.protocol.deliveries import expand_placeholders
 from swarm.storage.outfile import clean_up_on_signals, open_outfile
 
@@ -64,8 +56,6 @@ if TYPE_CHECKING:
     from swarm.crawler.outputs.car.writer import WrittenArchive
     from swarm.jobs.report import JobReport
     from swarm.protocol.schedules import RunView
-
-__all__: list[str] = []
 
 #: The interval at which ``--follow`` polls a schedule.
 FOLLOW_INTERVAL_S: Final = 10.0

@@ -15,7 +15,7 @@ from attrs import evolve
 from msgspec.structs import replace
 
 from swarm.api.results import WARNING, Result, describe_rendering
-from swarm.cli.base import Command, expect_job, job_argument, print_error, print_notice
+from swarm.cli.base import expect_job, job_argument, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.output import output_options, target_of, without_ids
@@ -34,6 +34,7 @@ from swarm.crawler.reports.decisions import exit_code
 from swarm.errors import BadRun, ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import unwrap
+from swarm.process.command_line import Command, print_error
 from swarm.storage.outfile import clean_up_on_signals
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.encodings import charset_of

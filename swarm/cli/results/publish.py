@@ -10,8 +10,8 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
-from swarm.cli.base import Command, expect_job, print_notice, print_warning
-from swarm.cli.output import counts_text, format_size, number_of
+from swarm.cli.base import expect_job, print_notice, print_warning
+from swarm.cli.output import counts_text, format_size
 from swarm.cli.results.archives import Source, ipfs_options, open_job, open_node, report_archive, report_gaps
 from swarm.cli.results.fields import print_warnings
 from swarm.cli.results.verdicts import print_budget_stop
@@ -19,13 +19,13 @@ from swarm.cli.results.verification import check_rebuilt
 from swarm.crawler.outputs.spool import spool_directory
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.formatting import shell
+from swarm.formatting.counts import number_of
+from swarm.process.command_line import Command
 from swarm.storage.outfile import translate_write_errors
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.crawler.outputs.car.writer import WrittenArchive
-
-__all__: list[str] = []
 
 
 @click.command(

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from swarm.protocol.archives import ArchivedTask
     from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: Findings of further kinds are only counted.
 MAX_FINDINGS: Final = 10
 #: Fragments, path parameters and nested names such as ``user[password]`` are searched like a plain query.

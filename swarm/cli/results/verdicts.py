@@ -14,8 +14,6 @@ from swarm.crawler.reports.status import report_status
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: The root's warnings are printed in full before the verdict, which only refers to them.
 _REFERENCES: Final = {
     catalog.BAD_RUN.code: "the run is bad (see the warning above)",

@@ -8,12 +8,13 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_notice, print_warning
-from swarm.cli.output import counts_text, number_of
+from swarm.cli.output import counts_text
 from swarm.cli.results.archives import open_archive, report_gaps
 from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.cli.results.verdicts import print_budget_stop
 from swarm.cli.tables import print_pairs
 from swarm.errors import InvalidArchive
+from swarm.formatting.counts import number_of
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
@@ -21,8 +22,6 @@ if TYPE_CHECKING:
     from swarm.crawler.outputs.car.reader import Archive
     from swarm.crawler.outputs.car.writer import WrittenArchive
     from swarm.protocol.archives import ArchivedTask
-
-__all__: list[str] = []
 
 
 class WorkerTotals:

@@ -2,5 +2,3 @@
 
 It imports no other part of ``swarm.cli``.
 """
-
-__all__: list[str] = []

@@ -6,8 +6,6 @@ from typing import Protocol
 
 from swarm.model import Wei
 
-__all__: list[str] = []
-
 
 class Confirm(Protocol):
     """A confirmation step that raises if a transaction must not be sent."""

@@ -19,8 +19,6 @@ from swarm.process.screen import Screen
 from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, WEBSOCKET
 from swarm.worker.status import ProcessStatus, WorkerStatus
 
-__all__: list[str] = []
-
 #: The minimum time between two sentences about the sites.
 NEWS_INTERVAL_S: Final = 30.0
 

@@ -27,8 +27,6 @@ from swarm.process.init import fork_if_init
 if TYPE_CHECKING:
     from swarm.process.services import Supervisor
 
-__all__: list[str] = []
-
 #: The first argument when the root's script starts this module.
 _AFTER_INSTALL: Final = "after-install"
 _SERVICE_OPTION: Final = "--service"

@@ -15,8 +15,6 @@ from swarm.errors import ConfigurationError, UnreachableError
 from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.worker.settings import WorkerSettings
 
-__all__ = ["choose_swarm", "last_swarm"]
-
 #: Roots normally respond within a second, but busy ones take longer.
 LISTEN_S: Final = 3.0
 

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from swarm.worker.payments.voucher_checks import VerifiedVoucher
     from swarm.worker.payments.voucher_store import StoredAccount, StoredVoucher
 
-__all__ = ["redeem", "release", "wallet"]
-
 #: Waiting is advised if a redemption is worth less than this multiple of its gas cost.
 MIN_VALUE_TO_GAS_RATIO: Final = 20
 #: A batch of this size fits a transaction's gas limit even if every payee burns all the gas that it is given.
@@ -354,9 +352,9 @@ def withdraw(
     The worker can keep running. A small reserve for gas is left behind. Redeem any vouchers first.
     """
     from swarm.cli.worker.withdrawals import collect_credits, send_ether
+    from swarm.eth.abi import is_address
     from swarm.eth.chain_reader import open_chain_reader
     from swarm.protocol.identity import read_eth_key
-    from swarm.protocol.signing import is_address
 
     if key_file is not None and not credit:
         raise click.UsageError("--key-file requires --credit")

@@ -13,8 +13,6 @@ from swarm.process.command_line import setting_option
 from swarm.process.settings import Declared, declared, load, split_values
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
-__all__: list[str] = []
-
 data_option: Final = setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))
 
 

@@ -16,8 +16,6 @@ from swarm.protocol.identity import is_locked, read_address
 from swarm.worker.settings import PAUSE_FILE, RELEASE_FILE
 from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
-__all__: list[str] = []
-
 #: The worker checks for a pause, and saves its status, once a second.
 CONFIRM_TIMEOUT_S: Final = 10.0
 #: For this long, a status may still say "connecting" or "offline" although the worker is taking tasks.

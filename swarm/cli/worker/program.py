@@ -27,8 +27,6 @@ from swarm.process.init import fork_if_init
 from swarm.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
-__all__: list[str] = []
-
 EXIT_DRAINED: Final = 0
 EXIT_USAGE: Final = 2
 EXIT_UNREACHABLE: Final = 3

@@ -30,8 +30,6 @@ from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.start import start
 
-__all__: list[str] = []
-
 #: A service does not inherit the shell's environment. These variables change what a worker finds or may use.
 KEPT_VARIABLES: Final = (
     *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*"),

@@ -16,8 +16,6 @@ from swarm.process.command_line import Command
 if TYPE_CHECKING:
     from swarm.worker.status import WorkerStatus
 
-__all__: list[str] = []
-
 EXIT_NOT_RUNNING: Final = 1
 
 

@@ -22,8 +22,6 @@ from swarm.process.command_line import Command, setting_option
 from swarm.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
-__all__: list[str] = []
-
 #: Windows cannot delete a running program, nor the batch file that waits for it.
 _REMOVE_LATER: Final = (
     "Wait-Process -Id $env:REMOVE_AFTER; Start-Sleep 2; Remove-Item -Recurse -Force -LiteralPath $env:REMOVE_PATH"

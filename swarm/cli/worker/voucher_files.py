@@ -21,8 +21,6 @@ from swarm.wire import AddressText, WeiText
 from swarm.worker.payments.voucher_checks import VerifiedVoucher
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, StoredAccount, StoredVoucher, read_voucher_store
 
-__all__ = ["last_vouchers", "print_vouchers", "read_vouchers"]
-
 STDIN: Final = Path("-")
 
 Word = Annotated[str, msgspec.Meta(pattern=r"^0x[0-9a-f]{64}$(?!\n)")]

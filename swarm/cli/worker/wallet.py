@@ -12,8 +12,6 @@ from swarm.formatting.counts import number_of
 from swarm.formatting.durations import format_time
 from swarm.model import MAX_TIMESTAMP
 
-__all__: list[str] = []
-
 #: The rest of the report does not need the root, so it does not wait long.
 ROOT_TIMEOUT_S: Final = 3.0
 

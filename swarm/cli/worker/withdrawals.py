@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from swarm.model import Address
     from swarm.worker.payments.voucher_store import StoredAccount
 
-__all__: list[str] = []
-
 #: The multiple of the maximum gas cost that a transfer leaves behind. A rollup also charges an L1 fee.
 RESERVE_FACTOR: Final = 2
 

@@ -17,8 +17,6 @@ from swarm.content.call_values import MAX_VALUE_BYTES, Rejection, TooLarge
 from swarm.content.serialization.conversions import Conversion
 from swarm.content.serialization.layout import count_items
 
-__all__: list[str] = []
-
 #: This excludes objects, types without a size, and long doubles, whose format depends on the processor.
 _SIMPLE_DTYPE: Final = re.compile(
     r"[<>|](b1|[iu][1248]|f[248]|c8|c16|[SUV][1-9][0-9]{0,8}|[Mm]8(\[([1-9][0-9]{0,8})?[A-Za-z]{1,2}\])?)"

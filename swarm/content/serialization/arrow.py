@@ -13,8 +13,6 @@ import pyarrow as pa
 from swarm.content.call_values import MAX_VALUE_BYTES, Rejection, TooLarge
 from swarm.content.serialization.conversions import check_zone_key
 
-__all__: list[str] = []
-
 _RAW: Final = np.dtype("V1")
 _FEATHER_HINT: Final = "send the frame as bytes, with .to_feather() and pandas.read_feather(dtype_backend='pyarrow')"
 

@@ -16,8 +16,6 @@ from typing import Any, Final
 
 from swarm.content.locations import MAIN_NAMES
 
-__all__: list[str] = []
-
 #: The attributes through which forward references, type aliases, new types and type variables refer to other types.
 _REFERENCES: Final = ("__forward_arg__", "__value__", "__supertype__", "__bound__", "__constraints__")
 #: A class that defines one of these is built in, or controls how it is copied.

@@ -25,8 +25,6 @@ from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.layout import ARGUMENTS_TAG, MARKER, RESULT_TAG
 from swarm.errors import MalformedInput, UnsupportedValue
 
-__all__: list[str] = []
-
 _UPGRADE_HINT: Final = "the root or the caller is too old for this value; upgrade it"
 
 

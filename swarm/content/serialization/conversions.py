@@ -17,8 +17,6 @@ from uuid import UUID
 
 from swarm.content.call_values import Rejection, name_type
 
-__all__: list[str] = []
-
 #: Division takes quadratic time. At this size, it takes about a second.
 MAX_OPERAND_BITS: Final = 2**20
 _FACTORIES: Final = {

@@ -19,8 +19,6 @@ from swarm.content.serialization.layout import read_record, split_pairs, split_r
 from swarm.errors import MalformedInput
 from swarm.process.extras import install_hint
 
-__all__: list[str] = []
-
 #: Keys that are chosen to collide take quadratic time to insert. Ordinary keys need far less processor time than this.
 _HASHING_BASE_S: Final = 1.0
 _HASHING_S_PER_BYTE: Final = 2e-6

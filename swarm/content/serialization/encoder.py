@@ -32,8 +32,6 @@ from swarm.content.serialization.classes import is_rebuildable
 from swarm.content.serialization.files import File
 from swarm.content.serialization.layout import ARGUMENTS_TAG, NO_BUFFER, ROW_PADDING, ROWS_TAG, Position, RecordWriter
 
-__all__: list[str] = []
-
 #: The number of paths that are collected for the warning about the caller's files.
 _MAX_PATHS: Final = 16
 #: A shorter list is written faster one item at a time.

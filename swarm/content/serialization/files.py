@@ -14,8 +14,6 @@ import msgspec
 from swarm.content.call_values import FileName, name_file
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 _CHUNK_BYTES: Final = 1024 * 1024
 
 

@@ -16,8 +16,6 @@ import pandas as pd
 from swarm.content.call_values import MAX_VALUE_BYTES, Rejection, TooLarge
 from swarm.content.serialization.conversions import ZONE, Conversion, check_zone, check_zone_key
 
-__all__: list[str] = []
-
 _COLUMN: Final = (np.ndarray, pd.api.extensions.ExtensionArray)
 #: pandas would convert fixed-width strings and records, for which NumPy allocates many times their declared width.
 _COLUMN_KINDS: Final = "biufcmMO"

@@ -11,8 +11,6 @@ from typing import Any
 from swarm.content.call_values import Rejection, name_type
 from swarm.content.serialization.conversions import check_attributes, check_operands
 
-__all__: list[str] = []
-
 
 def describe_class(kind: Any) -> str:
     """Return the names of a class's fields, which must be the same on both sides."""

@@ -13,8 +13,6 @@ from typing import Any, Final
 from swarm.content.call_values import convert_bytes, convert_integer, escape_dict
 from swarm.content.serialization.layout import split_pairs
 
-__all__: list[str] = []
-
 #: The nodes that the JSON encoding can hold too.
 RELEASED_TAGS: Final = frozenset({"list", "dict", "bytes", "int"})
 _SEQUENCE_TAGS: Final = frozenset({"list", "tuple", "set", "frozenset"})

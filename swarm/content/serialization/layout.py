@@ -19,8 +19,6 @@ import msgspec
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, TooLarge
 from swarm.content.calls import MAX_INLINE_BYTES
 
-__all__: list[str] = []
-
 #: Neither UTF-8 nor MessagePack uses this byte.
 MARKER: Final = b"\xc1"
 RESULT_TAG: Final = "result"

@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from swarm.content.serialization.layout import READ_ERRORS, count_items, find_buffers
 
-__all__: list[str] = []
-
 _ARRAY_TAGS: Final = frozenset({"numpy.array", "numpy.scalar"})
 #: The size of each float in a NumPy type, and their number.
 _FLOAT_TYPES: Final = {"f2": (2, 1), "f4": (4, 1), "f8": (8, 1), "c8": (4, 2), "c16": (8, 2)}

@@ -14,8 +14,6 @@ from swarm.content.serialization.json_forms import RELEASED_TAGS, convert_node, 
 from swarm.content.serialization.layout import MARKER, READ_ERRORS, RESULT_TAG, read_record, split_pairs, split_record
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 #: A larger head takes too long to parse, so its record is compared byte for byte.
 MAX_DIGESTED_HEAD_BYTES: Final = 4_000_000
 #: Up to this size, bytes are digested in base64, as in a JSON record.

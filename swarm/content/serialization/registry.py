@@ -7,8 +7,6 @@ from typing import Final
 
 from swarm.content.serialization.conversions import CONVERSIONS, Conversion
 
-__all__: list[str] = []
-
 _OPTIONAL_PACKAGES: Final = ("numpy", "pandas")
 
 

@@ -2,5 +2,3 @@
 
 It may import ``swarm.web`` and, of the crawler, only ``extract`` and ``links``.
 """
-
-__all__: list[str] = []

@@ -19,8 +19,6 @@ from swarm.web.gate import Gate
 from swarm.web.robots_file import fetch_robots, read_rules
 from swarm.wire import RequestOptions, RobotsAnswer
 
-__all__ = ["open_direct_fetcher"]
-
 #: Short, because a user is waiting.
 ROBOTS_TIMEOUT_S: Final = 10.0
 #: RFC 9309 §2.4.

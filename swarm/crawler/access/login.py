@@ -34,8 +34,6 @@ from swarm.web.transfer import origin_of
 from swarm.wire import Login, RequestOptions
 from swarm.wire.fetching import LoginEvidence
 
-__all__: list[str] = []
-
 #: The limit on pages before the password, and on those that lead on by themselves after it.
 MAX_STEPS: Final = 5
 #: Forums show "You are being redirected" for a few seconds. A longer refresh is a reload or a session timeout.

@@ -24,8 +24,6 @@ from swarm.web.robots import RobotsRules
 from swarm.web.transfer import Hop, RequestParts, get_once, origin_of, resolve_route
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 #: For one request, not counting the wait for the rate limit.
 TIMEOUT_S: Final = 30.0
 MAX_REDIRECTS: Final = 10

@@ -17,8 +17,6 @@ from swarm.crawler.extract.forms import Control, Form
 from swarm.crawler.extract.login_page import Mark, hash_text
 from swarm.urls.canonical import join_url
 
-__all__: list[str] = []
-
 CHECK_PASSWORD: Final = "check the user name and password"  # noqa: S105 -- advice
 _SUCCESS_KEYS: Final = (".success", ".ok", ".authenticated")
 _NUMBER: Final = re.compile(r"\d[\d.,]*")

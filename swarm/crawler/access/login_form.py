@@ -15,8 +15,6 @@ from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical, join_url
 from swarm.web.encodings import python_name
 
-__all__: list[str] = []
-
 _MULTIPART: Final = "multipart/form-data"
 #: Each unknown label costs an attempt to import its codec.
 _MAX_CHARSETS: Final = 8

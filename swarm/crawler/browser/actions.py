@@ -18,8 +18,6 @@ from swarm.crawler.browser.model import DEFAULT_MAX_CLICKS, RenderOptions
 from swarm.crawler.browser.problems import Problems
 from swarm.crawler.browser.tab import VIEWPORT_HEIGHT, VIEWPORT_WIDTH, Tab
 
-__all__: list[str] = []
-
 #: Chromium cannot draw a larger image in one piece.
 MAX_SCREENSHOT_HEIGHT: Final = 16_384
 #: Shorter than the time limit of a task that renders, so that the rows loaded until then are returned.

@@ -17,8 +17,6 @@ from swarm.crawler.browser.tab import Tab
 from swarm.process.platform import is_executable_memory_denied, read_resident_bytes
 from swarm.web.capture import TaskFailed
 
-__all__: list[str] = []
-
 #: A script can fill about 1 GB per second.
 MEMORY_CHECK_INTERVAL_S: Final = 0.25
 #: The time for the browser to start or to respond. It is generous, because the machine may be overloaded.

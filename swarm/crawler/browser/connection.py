@@ -11,8 +11,6 @@ from typing import Any, Final
 
 import trio
 
-__all__: list[str] = []
-
 #: Larger than any screenshot or DOM that is accepted.
 _MAX_MESSAGE_BYTES: Final = 256 * 1024**2
 _READ_BYTES: Final = 256 * 1024

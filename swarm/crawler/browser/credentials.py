@@ -15,8 +15,6 @@ from swarm.web.cookies import Cookies, is_http_only
 from swarm.web.own_request import is_reserved_header, is_same_site
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 #: These describe the job's own request, not those of scripts.
 _DOCUMENT_HEADERS: Final = frozenset({"accept", "content-type", "origin", "referer"})
 

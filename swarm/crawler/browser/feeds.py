@@ -13,8 +13,6 @@ import orjson
 
 from swarm.crawler.extract.claims import read_json_claims
 
-__all__: list[str] = []
-
 _DIGITS: Final = re.compile(r"\d+")
 #: A parameter that selects one of a script's functions.
 _ACTION: Final = re.compile(r"\b(?:action|method|op|do)=[^&]*")

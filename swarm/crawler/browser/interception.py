@@ -31,8 +31,6 @@ from swarm.web.robots_source import ROBOTS_UNAVAILABLE
 from swarm.web.transfer import RequestParts, canonical_or_refused
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 #: These bound what one page can make a worker do. Large applications need about 200 requests and 20 MB.
 MAX_REQUESTS: Final = 1_000
 MAX_TRANSFER_BYTES: Final = 128 * 1024**2

@@ -15,8 +15,6 @@ from typing import IO, Final, cast
 import attrs
 import trio
 
-__all__: list[str] = []
-
 _DISABLED_FEATURES: Final = (
     # A page would look idle while another thread compiles its scripts.
     "ConsumeCodeCacheOffThread", "ScriptStreaming",

@@ -10,8 +10,6 @@ import attrs
 
 from swarm.web.capture import TaskFailed
 
-__all__: list[str] = []
-
 #: Failure reason: the page's scripts kept the browser from responding, or the page never finished loading.
 RENDER_TIMEOUT: Final = "render_timeout"
 #: Failure reason: the page's process or the whole browser crashed, or the browser did not start.

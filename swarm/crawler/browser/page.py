@@ -18,8 +18,6 @@ from swarm.model import Reason
 from swarm.process.exception_groups import leaf_exceptions
 from swarm.web.capture import Capture, TaskFailed
 
-__all__: list[str] = []
-
 #: As many characters as a response may have bytes by default.
 MAX_DOM_CHARS: Final = 16 * 1024**2
 #: Lazy content may contain lazy images. A page that has ever more of it is an endless list.

@@ -28,8 +28,6 @@ from swarm.web.own_request import PLAIN
 from swarm.web.transfer import origin_of
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: A tab's process grows with every page, so it is replaced after this many.

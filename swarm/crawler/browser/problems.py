@@ -18,8 +18,6 @@ from swarm.crawler.browser.model import RENDER_TIMEOUT
 from swarm.model import RETRYABLE_REASONS, Reason
 from swarm.web.capture import TaskFailed
 
-__all__: list[str] = []
-
 MAX_WARNINGS: Final = 10
 _MAX_URL_CHARS: Final = 150
 #: These would recur: a long poll, or a subdomain that no longer exists. The page's own host has just been resolved.

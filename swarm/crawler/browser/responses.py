@@ -17,8 +17,6 @@ from swarm.web.capture import Capture
 from swarm.web.encodings import decode
 from swarm.web.transfer import Hop
 
-__all__: list[str] = []
-
 CACHE_BYTES: Final = 64 * 1024**2
 #: A long job notices a new release of a site after this time.
 CACHE_TTL_S: Final = 3_600

@@ -21,8 +21,6 @@ from swarm.crawler.browser.tab import Tab
 from swarm.model import Reason
 from swarm.web.capture import TaskFailed
 
-__all__: list[str] = []
-
 #: The longest time between two checks of the time limit.
 CHECK_INTERVAL_S: Final = 0.5
 #: The time limit once ``wait_for`` matches, or for the actions on a page that never settles, such as with a long poll.

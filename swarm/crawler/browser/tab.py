@@ -21,8 +21,6 @@ from swarm.crawler.browser.model import RENDER_CRASH, RENDER_TIMEOUT, RenderOpti
 from swarm.crawler.browser.responses import Response
 from swarm.web.capture import TaskFailed
 
-__all__: list[str] = []
-
 VIEWPORT_WIDTH: Final = 1280
 VIEWPORT_HEIGHT: Final = 800
 #: Without a screenshot, the page is laid out for the viewport but only this much of it is drawn. The full browser

@@ -23,8 +23,6 @@ from swarm.wire import RequestOptions
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 
 def add_templates(
     job: JobDefinition, request: RequestOptions | None, client: Client, *, report: Callable[[str], object]

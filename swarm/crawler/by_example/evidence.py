@@ -19,16 +19,15 @@ from swarm.crawler.extract.learning.learn import choose_candidate
 from swarm.crawler.extract.parse import is_found
 from swarm.crawler.extract.required import select_excluded
 from swarm.crawler.extract.templates import count_names, group_pages
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.links.scope import matches
 from swarm.crawler.parsing.parser import Parser, open_parser
 from swarm.errors import SwarmError
+from swarm.jobs.validation import InvalidOption
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.wire import RequestOptions
-
-__all__: list[str] = []
 
 #: With these options, the user has chosen the pages that give rows.
 _PAGE_CHOICES: Final = ("each", "extract_from", "require", "next", "next_param")

@@ -11,13 +11,11 @@ import attrs
 from swarm.crawler.by_example.evidence import gather_evidence
 from swarm.crawler.by_example.report import describe_learning, list_warnings
 from swarm.crawler.jobs.crawls import normalize_start_urls
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS
-from swarm.jobs.validation import Interface
+from swarm.jobs.validation import Interface, InvalidOption
 from swarm.web.own_request import PLAIN
 from swarm.wire import RequestOptions
-
-__all__: list[str] = []
 
 
 @attrs.frozen(kw_only=True)

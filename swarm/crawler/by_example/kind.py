@@ -18,8 +18,6 @@ from swarm.crawler.extract.learning.findings import PageKinds
 from swarm.crawler.extract.required import format_page_condition
 from swarm.crawler.links.scope import matches
 
-__all__: list[str] = []
-
 _YEAR: Final = re.compile(r"(?:19|20)\d\d")
 
 

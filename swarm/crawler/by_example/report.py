@@ -17,8 +17,6 @@ from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.formatting import shell
 
-__all__: list[str] = []
-
 MAX_SHOWN_CHARS: Final = 50
 MAX_SHOWN_URLS: Final = 3
 #: If every field leaves this many values unread, they are other items.

@@ -14,15 +14,13 @@ from swarm.crawler.by_example.site import MAX_REQUESTS, RequestLimitReached
 from swarm.crawler.executors.direct import Fetch
 from swarm.crawler.extract import analyses
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.links.scope import Scope
 from swarm.crawler.parsing.parser import Parser
+from swarm.jobs.option_types import Part
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.wire import CrawlRules
-
-__all__: list[str] = []
 
 #: The most pages to fetch from one family of links, such as ``/item/*``.
 MAX_FAMILY_PAGES: Final = 4

@@ -16,14 +16,12 @@ from swarm.crawler.executors.each_url import check_status, choose_accept
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.render import RenderSpec, read_page
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.crawler.parsing.parser import Parser
+from swarm.jobs.option_types import Part
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.fetcher import FetchSettings
 from swarm.wire import RequestOptions
-
-__all__: list[str] = []
 
 #: The local settings that apply to fetching from this machine.
 FETCH_SETTINGS: Final = ("allow_private", "allow_unresolved", "contact", "site_ca_file")

@@ -2,5 +2,3 @@
 
 It may import ``access``, ``browser``, ``parsing`` and the lower layers.
 """
-
-__all__: list[str] = []

@@ -21,8 +21,6 @@ from swarm.crawler.parsing.parser import Parsed, Parser
 from swarm.model import Reason
 from swarm.web.capture import Capture, TaskFailed
 
-__all__: list[str] = []
-
 MAX_JOBS: Final = 64
 MAX_GROUPS_PER_JOB: Final = 2_000
 #: The longest that a page waits for the comparison of a similar one. After that it is compared too.

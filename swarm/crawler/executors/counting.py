@@ -9,8 +9,6 @@ from msgspec.structs import replace
 from swarm.content.steps import ITEM_DIGEST_CHARS, MAX_RECENT_ITEMS, Progress
 from swarm.crawler.extract.claims import Claims
 
-__all__: list[str] = []
-
 #: Pages that differ in size, and reach this share of the increment, are full pages from which the site hides items.
 _MIN_VISIBLE_SHARE: Final = 0.8
 #: After this many pages, their sizes are not a coincidence.

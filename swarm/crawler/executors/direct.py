@@ -22,8 +22,6 @@ from swarm.web.fetcher import FetchSettings
 from swarm.web.gate import Gate
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 Fetch = Callable[[str], Awaitable[Capture]]
 
 #: The same as a swarm's default rate limit.

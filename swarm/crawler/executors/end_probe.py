@@ -19,8 +19,6 @@ from swarm.executors.base import Capture, TaskFailed
 from swarm.model import Reason
 from swarm.web.blocked import DEFAULT_WAIT_S
 
-__all__: list[str] = []
-
 
 class ProbedPage(NamedTuple):
     """Another page of the list, as the site serves it now."""

@@ -18,8 +18,6 @@ from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, TaskFailed
 from swarm.wire import RequestOptions
 
-__all__: list[str] = []
-
 
 def check_login(capture: Capture, request: RequestOptions | None) -> None:
     """Reject a response that asks for a login instead of showing the requested page.

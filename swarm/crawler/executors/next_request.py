@@ -14,8 +14,6 @@ from swarm.model import Reason
 from swarm.urls.canonical import MAX_URL_CHARACTERS
 from swarm.web.parameters import read_body, read_query, update_body, update_query
 
-__all__: list[str] = []
-
 #: The name of a ``next_param`` whose selector returns an object of parameters.
 ALL_PARAMS: Final = "*"
 #: Failure reason: the request for the next page cannot be built.

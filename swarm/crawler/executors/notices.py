@@ -24,8 +24,6 @@ from swarm.model import Reason
 from swarm.web.blocked import DEFAULT_WAIT_S
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 MAX_PATTERNS: Final = 1_000
 #: Notices come in a row, so only recent responses are counted.
 MAX_RESPONSES: Final = 1_000

@@ -43,8 +43,6 @@ from swarm.executors.base import Capture, TaskFailed
 from swarm.formatting import shell
 from swarm.web.parameters import read_body
 
-__all__: list[str] = []
-
 #: Failure reason: a page has no rows, and is an error message instead of an empty list.
 ERROR_PAGE: Final = "error_page"
 #: Failure reason: a page lacks the closing tag that the previous page has.

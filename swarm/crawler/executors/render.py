@@ -29,8 +29,6 @@ from swarm.executors.spec import Spec
 from swarm.urls.canonical import canonical
 from swarm.web.capture import TaskDeclined
 
-__all__: list[str] = []
-
 #: Failure reason: a request by the page's scripts was refused or failed, and the page has no data without it.
 RENDER_INCOMPLETE: Final = "render_incomplete"
 

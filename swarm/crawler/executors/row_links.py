@@ -26,8 +26,6 @@ from swarm.urls.canonical import canonical, keep_spelling, route_of
 from swarm.web.own_request import is_same_site
 from swarm.web.refresh import find_base_url
 
-__all__: list[str] = []
-
 #: Failure reason: the response is not the detail page or file that was linked.
 WRONG_CONTENT: Final = "wrong_content"
 

@@ -38,8 +38,6 @@ from swarm.model import Reason
 from swarm.web.parameters import update_body
 from swarm.wire import TaskBody
 
-__all__: list[str] = []
-
 _Selectors = Annotated[dict[FieldName, Selector], Meta(max_length=100)]
 _Names = Annotated[tuple[FieldName, ...], Meta(max_length=100)]
 

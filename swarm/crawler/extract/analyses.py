@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     Pages = Sequence[tuple[HtmlPage | XmlPage, PageData]]
 
-__all__: list[str] = []
-
 
 def read_signs(pages: Pages) -> list[ScriptSigns]:
     from swarm.crawler.extract import script_signs

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__: list[str] = []
-
 # The names of JSON keys and headers are compared in lowercase and without punctuation.
 _FLAG: Final = re.compile(r"has(next|more)(pages?|results|items)?|more")
 _NEXT: Final = re.compile(

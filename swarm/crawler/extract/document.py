@@ -11,8 +11,6 @@ from typing import Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
-__all__: list[str] = []
-
 _PLACEHOLDER: Final = '<template id="'
 #: React's comments at the start and the end of a Suspense or Activity boundary.
 _BOUNDARY_STARTS: Final = ("$", "$?", "$~", "$!", "&")

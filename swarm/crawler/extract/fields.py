@@ -36,25 +36,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.page_data import PageData
     from swarm.crawler.extract.selectors import Selector
 
-__all__ = [
-    "AUTO",
-    "FIELDS",
-    "JSON",
-    "JSONLD",
-    "LINKS",
-    "LISTS",
-    "MARKDOWN",
-    "VALUES",
-    "Field",
-    "check_dependencies",
-    "has_markdown",
-    "labels_of",
-    "read_field",
-    "selector_of",
-    "source_of",
-    "wants_markdown",
-]
-
 #: A source, and the label of the workers that support it.
 AUTO: Final = "auto"
 JSON: Final = "json"

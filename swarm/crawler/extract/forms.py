@@ -11,8 +11,6 @@ import msgspec
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 BUTTONS: Final = frozenset({"submit", "image"})
 #: Marks a form's end tag. In ``<table><form><tr>``, the form owns the controls up to it but does not contain them.
 _END_ATTRIBUTE: Final = "swarm-form-end"

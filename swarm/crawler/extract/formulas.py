@@ -16,8 +16,6 @@ from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.mathml import convert_mathml
 
-__all__: list[str] = []
-
 #: Matches every element that ``read_formula`` may accept.
 _CANDIDATES: Final = (
     ':is(math, mjx-container, script[type^="math/"], [class*=math i], .katex, .arithmatex, .tex, .latex)'

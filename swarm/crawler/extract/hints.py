@@ -12,8 +12,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["MAX_CANDIDATES", "near_selectors", "needs_javascript"]
-
 #: Per selector. Each candidate costs a search of the page.
 MAX_CANDIDATES: Final = 12
 #: A page with less text than this probably loads its content with JavaScript.

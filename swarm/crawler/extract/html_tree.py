@@ -31,8 +31,6 @@ from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
 from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
-__all__ = ["HtmlPage"]
-
 #: A temporary attribute that distinguishes a ``tbody`` in the source from one that the parser inserts.
 _TBODY_MARKER: Final = " swarm-written"
 _TBODY: Final = re.compile(r"<tbody(?=[\s/>])", re.IGNORECASE)

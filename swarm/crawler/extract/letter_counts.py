@@ -13,8 +13,6 @@ from selectolax.lexbor import LexborNode
 from swarm.crawler.extract.boilerplate import DISCLOSURE
 from swarm.crawler.extract.visible_text import BLOCKS
 
-__all__: list[str] = []
-
 _LINKS: Final = f':is(a[href], button):not({DISCLOSURE}, *:is(h2, h3, h4, h5, h6) > :is(button, [href^="#"]))'
 _NOT_LETTER: Final = re.compile(r"[\W_]+")
 #: Text is compared in pieces of this many letters, so that a dropped word does not disqualify its paragraph.

@@ -11,8 +11,6 @@ import functools
 import re
 from typing import Final
 
-__all__: list[str] = []
-
 _TOKEN: Final = re.compile(
     r"""
     "(?:\\.|[^"\\])*" | '(?:\\.|[^'\\])*' | \\(?:[0-9a-f]{1,6}\s?|.)  # a string or an escape

@@ -31,8 +31,6 @@ from swarm.crawler.links.skips import Skip
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import MAX_URL_CHARACTERS, canonical, host_of, join_url, route_of
 
-__all__ = ["extract_links"]
-
 #: Embedded content of another type, such as a video, is not a document.
 _LINKS: Final = (
     "a[href], area[href], iframe[src], frame[src], link[href], "

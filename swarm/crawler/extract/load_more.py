@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from swarm.crawler.extract.html_tree import HtmlPage
 
-__all__: list[str] = []
-
 #: A page with fewer rows is not a list.
 MIN_ROWS: Final = 3
 #: A list may have a button above it and one below. More belong to its rows.

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.page_data import PageData
     from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__: list[str] = []
-
 _DIGITS: Final = re.compile(r"\d+")
 _SUBMIT_CALL: Final = re.compile(r"\b(?:submit|requestSubmit)\s*(?:\(\s*\)|\.call\b)")
 

@@ -9,8 +9,6 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 CODE_LINES: Final = 'div, p, .line, [data-line], [style*="display:block"], [style*="display: block"]'
 #: Highlighters make line numbers unselectable, by class or inline style.
 _LINE_NUMBERS: Final = 'pre :is(span:is(.ln, .lnt, .line-number, [style*="user-select"]), div.gutter)'

@@ -9,8 +9,6 @@ from selectolax.lexbor import LexborNode
 
 from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 
-__all__: list[str] = []
-
 _GRAPHICS: Final = ":is(img, svg, i, span, [role=img]):not(svg *, pre *)"
 _ICON_CLASS: Final = re.compile(r"emoji|icon|smiley", re.IGNORECASE)
 _MAX_ICON_PIXELS: Final = 32

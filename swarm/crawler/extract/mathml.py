@@ -7,8 +7,6 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 #: Elements with a fixed number of children, each of which replaces its index.
 _LAYOUTS: Final = {
     "mfrac": r"\frac{<0>}{<1>}",

@@ -11,8 +11,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from html import unescape
 from typing import Any, Final
 
-__all__ = ["leaves", "mentions"]
-
 #: ASCII letters form separate words, because a wrongly guessed encoding changes all other letters.
 _WORD: Final = re.compile(r"[a-z]+|[^\W\d_a-z]+")
 #: Numbers with thousands and decimal separators. Digits separated by spaces may be one number or several.

@@ -7,8 +7,6 @@ from typing import Literal
 
 from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 
 def iter_lineage(element: LexborNode | None) -> Iterator[LexborNode]:
     """Yield an element and its ancestors, up to ``html``."""

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.numbers.context import NumberContext
     from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__ = ["PageData", "absolute", "next_pages", "read_json"]
-
 #: Prefixes that protect a JSON response against cross-site script inclusion.
 _GUARDS: Final = (")]}',", ")]}'", "while(1);", "for(;;);")
 #: Keys that hold the next page's URL, reduced to lowercase letters: ``next``, Laravel's ``next_page_url``,

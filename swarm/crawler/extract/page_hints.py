@@ -9,8 +9,6 @@ from msgspec.structs import asdict, replace
 from swarm.crawler.extract.hints import ScriptSigns
 from swarm.crawler.extract.printed_totals import PrintedRange, find_page_ranges, find_pager_count
 
-__all__: list[str] = []
-
 
 class PageHints(ScriptSigns, frozen=True, kw_only=True):
     """The signs of a page's scripts, and of further rows. The last four are set only if no link leads to those."""

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.page_data import PageData
 
-__all__: list[str] = []
-
 _NUMBER: Final = re.compile(r"[0-9]{1,12}")
 _PAGE_IN_PATH: Final = re.compile(r"/(?:page|p)[/-]?([0-9]{1,12})(?:\.\w+)?/?$")
 _COUNTER_NAME: Final = re.compile(r"(?<!per)(?<!per.)page(?!.?size)|offset|start(?!.?date)|skip|^pg?$", re.IGNORECASE)

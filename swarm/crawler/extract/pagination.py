@@ -7,8 +7,6 @@ from typing import Final
 
 from swarm.errors import MalformedInput
 
-__all__: list[str] = []
-
 _HEADER: Final = re.compile(r"\s*headers:\s*([\w-]+)(?=\s|$)")
 _JSON_PATH: Final = re.compile(r"""\s*json:\s*((?:(?:\w+|"[^"]*")\.?)*)""")
 

@@ -33,18 +33,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__ = [
-    "MAX_PAGE_BYTES",
-    "MAX_RECORDS",
-    "MAX_RECORD_CHARACTERS",
-    "check_selectors",
-    "extract",
-    "is_found",
-    "open_page",
-    "open_response",
-    "records_of",
-]
-
 #: A page that is all tags needs about 200 times its size in memory: 700 MB for 4 MB.
 MAX_PAGE_BYTES: Final = 16 * 1024 * 1024
 #: The limit of the sitemap protocol.

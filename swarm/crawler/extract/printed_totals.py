@@ -19,8 +19,6 @@ if TYPE_CHECKING:
 
     from swarm.crawler.extract.html_tree import HtmlPage
 
-__all__: list[str] = []
-
 _UNSEEN: Final = re.compile(r"<!--.*?(?:-->|\Z)|<(script|style|template|select)\b.*?(?:</\1|\Z)", re.I | re.DOTALL)
 _INLINE_TAG: Final = re.compile(r"</?(?:span|b|strong|i|em|bdi|small|font)\b[^<>]*+>", re.IGNORECASE)
 _TAG: Final = re.compile(r"<[^<>]*+>")

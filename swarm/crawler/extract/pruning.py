@@ -17,8 +17,6 @@ from swarm.crawler.extract.letter_counts import Counts, Letters
 from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.visible_text import BLOCKS, is_hidden
 
-__all__: list[str] = []
-
 #: Buttons beside code, alone or in a toolbar.
 _CODE_BUTTONS: Final = "pre + button, button:has(+ pre), pre + div > button:is(:last-child, :has(+ button))"
 #: Elements whose text is not part of the document. The converter reads TeX from scripts.

@@ -18,8 +18,6 @@ from swarm.crawler.extract.hints import ScriptSigns, is_placeholder
 from swarm.crawler.extract.parse import is_found
 from swarm.crawler.links.scope import pattern_of
 
-__all__: list[str] = []
-
 #: The equal comparisons that settle a doubt. One is enough if the scripts neither changed the text nor loaded data.
 CONFIRMATIONS: Final = 8
 #: One in this many of a job's pages with scripts is compared although no doubt remains.

@@ -8,8 +8,6 @@ from typing import Final
 
 from swarm.stored_text import MISSING_FIELDS
 
-__all__ = ["describe_missing"]
-
 #: The start of a row selector that makes a page one row if it has certain elements.
 PAGE_CONDITION: Final = "html:has("
 #: A row selector for the elements that have one of some parts, such as ``.tile:has(img, span)``.

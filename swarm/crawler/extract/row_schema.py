@@ -18,8 +18,6 @@ from swarm.content.manifest import SCHEMA_VIOLATION, UNREADABLE_NUMBERS
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.errors import MalformedInput
 
-__all__ = ["SCHEMA_VIOLATION", "RowSchema", "read_schema"]
-
 MAX_SCHEMA_BYTES: Final = 16 * 1024
 #: Per record.
 MAX_REPORTED_ERRORS: Final = 3

@@ -13,8 +13,6 @@ from swarm.crawler.extract.actions import is_action_element
 if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
 
-__all__: list[str] = []
-
 #: The ``type`` of a script that is executed, unlike JSON or a template.
 SCRIPT_TYPE: Final = re.compile(r"|module|.*?(?:script|babel).*", re.IGNORECASE | re.DOTALL)
 _HANDLERS: Final = '[onclick*="location"], a[href^="javascript:" i][href*="location"]'

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.page_data import PageData
     from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__: list[str] = []
-
 _CREATES_LINKS: Final = re.compile(r"<a\s|createElement\(.a.\)")
 _LOADS_DATA: Final = re.compile(r"\b(?:fetch\(|XMLHttpRequest|\$\.(?:ajax|get|post)|axios\b)")
 _EDITS_PAGE: Final = re.compile(r"\b(?:inner(?:HTML|Text)|textContent|insertAdjacent|append)|\.(?:html|text)\([^)]")

@@ -22,8 +22,6 @@ from selectolax.lexbor import LexborHTMLParser, SelectolaxError
 from swarm.crawler.extract.lexbor_css import adapt_css
 from swarm.errors import MalformedInput
 
-__all__ = ["ALL_TEXT", "ROW", "TEXT", "Selector", "read_element_css", "read_selector", "selector_error"]
-
 MAX_SELECTOR_CHARACTERS: Final = 2_000
 _XPATH_START: Final = re.compile(r"[/(@]|\.\.?(/|$)|[a-z-]+\(")
 #: Tried after CSS, because ``parent::text`` selects the text of a ``parent`` element.

@@ -11,8 +11,6 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Final
 
-__all__: list[str] = []
-
 #: Pages have one template if they share this part of their names, apart from those that every page has.
 MIN_SIMILARITY: Final = 0.5
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.html_tree import HtmlPage
     from swarm.crawler.extract.page_data import PageData
 
-__all__: list[str] = []
-
 #: The type with which a field starts, as in ``jsonld:Product[0].name``.
 _JSONLD_TYPE: Final = re.compile(rf"\s*{JSONLD}:\s*([A-Z]\w*)")
 

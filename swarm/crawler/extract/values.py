@@ -14,8 +14,6 @@ from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.numbers.multipliers import starts_with_multiplier
 from swarm.crawler.extract.visible_text import CURRENCY, LINE_BREAK, Run, join_text, read_runs, starts_with_expression
 
-__all__ = ["CURRENCY", "number_in", "text_in"]
-
 #: Separates text from different elements that must not be read as one number.
 _BOUNDARY: Final = "\0"
 

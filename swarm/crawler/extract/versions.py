@@ -11,8 +11,6 @@ from typing import Final
 
 from swarm.content.manifest import Manifest
 
-__all__: list[str] = []
-
 VERSIONS: Final[Mapping[str, str]] = {"scrape": "6", "crawl-page": "7"}
 
 

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__: list[str] = []
-
 _OUTAGE: Final = re.compile(
     r"too many requests|rate.?limit|(service|temporarily) unavailable|(under|for) maintenance|server error|timed out"
     r"|access denied|session (has )?expired",

@@ -21,8 +21,6 @@ from parsel import Selector as Node
 from swarm.crawler.extract.selectors import Selector
 from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
-__all__ = ["XmlPage", "open_xml"]
-
 #: XHTML is parsed as HTML, because it is often malformed and selectors omit its namespace.
 _XML_TYPE: Final = re.compile(
     r"\s*(?:text/xml|application/xml|[\w.-]+/(?!xhtml)[\w.-]+\+xml)\s*(?:[;,]|$)", re.IGNORECASE

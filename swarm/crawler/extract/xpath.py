@@ -10,8 +10,6 @@ from parsel import Selector as Node
 from swarm.crawler.extract.errors import ExtractionError
 from swarm.crawler.extract.selectors import Selector, selector_error
 
-__all__ = ["NOT_XML", "all_of", "check_xpath", "first_of", "nodes_of"]
-
 #: Characters that libxml2 rejects.
 NOT_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 #: Prefixes that parsel binds itself.

@@ -2,5 +2,3 @@
 
 It may import ``swarm.urls``, but no other part of the crawler.
 """
-
-__all__: list[str] = []

@@ -15,8 +15,6 @@ from swarm.crawler.inputs.lists import SAMPLE_LINES, InvalidLine, ListedUrl, Ski
 from swarm.crawler.inputs.tables import Table, find_url_column
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 CHUNK_CHARS: Final = 1_000_000
 #: Large enough for a result row that contains a whole page.
 MAX_RECORD_CHARS: Final = 32_000_000

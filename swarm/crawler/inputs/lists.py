@@ -28,19 +28,6 @@ from swarm.crawler.inputs.tables import (
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import canonical_with_fragment, route_of, with_scheme
 
-__all__ = [
-    "NO_SCHEME",
-    "SPACES",
-    "WORDS",
-    "Assumption",
-    "InvalidLine",
-    "ListedUrl",
-    "SkippedRow",
-    "UrlList",
-    "read_list",
-    "suggest_url",
-]
-
 #: The number of lines used to detect the format.
 SAMPLE_LINES: Final = 200
 

@@ -20,8 +20,6 @@ import webencodings
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.web.encodings import guess_label
 
-__all__ = ["UNREADABLE", "Text", "open_text"]
-
 HEAD_BYTES: Final = 64 * 1024
 BLOCK_BYTES: Final = 1024 * 1024
 #: The share of zeros in even or odd positions that indicates UTF-16 rather than a stray zero byte.

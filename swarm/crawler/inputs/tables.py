@@ -14,17 +14,6 @@ import attrs
 
 from swarm.errors import ConfigurationError
 
-__all__ = [
-    "HOST_FIRST",
-    "INVISIBLE",
-    "URL_START",
-    "Table",
-    "commas_in_urls",
-    "find_table",
-    "is_file_name",
-    "is_url_name",
-]
-
 DELIMITERS: Final = "\t;,"
 DELIMITER_NAMES: Final = {"\t": "a tab", ";": "a semicolon", ",": "a comma"}
 #: Common names of a URL column in spreadsheets and tool exports, most reliable first.

@@ -23,8 +23,6 @@ from openpyxl.xml.constants import MAX_ROW, REL_NS, SHEET_MAIN_NS
 from swarm.crawler.inputs.tables import URL_START, is_address
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 #: A sheet is held in memory. This allows about a million rows of a few cells each.
 MAX_XML_BYTES: Final = 256_000_000
 #: Rows times columns, including empty cells, which take no space in the file.

@@ -8,8 +8,6 @@ from typing import Any
 from swarm.crawler.extract.auto.page_types import PAGE_TYPES
 from swarm.crawler.extract.fields import AUTO, source_of
 
-__all__: list[str] = []
-
 
 def expand_auto(page_type: str, fields: Mapping[str, str], tables: str | None, used: Iterable[str]) -> dict[str, Any]:
     """Return the ``extract`` and ``each`` options for a page type.

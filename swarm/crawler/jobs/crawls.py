@@ -9,15 +9,16 @@ import msgspec
 
 from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.jobs.auto import collapse_auto
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition, format_arguments
-from swarm.crawler.jobs.options import OPTIONS, Part, list_spec_keys, options_of
+from swarm.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.crawler.jobs.options import OPTIONS, list_spec_keys, options_of
 from swarm.crawler.jobs.steps import build_meta, check_steps, list_selectors
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.eth.amounts import show_wei
 from swarm.formatting import shell
 from swarm.jobs.job_options import MAX_NAME_CHARS
 from swarm.jobs.limits import check_limit
-from swarm.jobs.option_types import Affects
+from swarm.jobs.option_types import Affects, Part
+from swarm.jobs.validation import InvalidOption
 from swarm.model import PURPOSE_KINDS
 from swarm.urls.canonical import canonical, host_of, with_scheme
 from swarm.wire import (

@@ -9,31 +9,20 @@ from typing import Any, Final, Generic, TypeVar, cast
 import orjson
 
 from swarm.crawler.extract.parse import check_selectors
-from swarm.crawler.jobs.options import OPTIONS, Kind, Option, Part, find_option, options_of
+from swarm.crawler.jobs.options import OPTIONS, find_option, options_of
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting import shell
 from swarm.jobs.job_options import JobOptions
+from swarm.jobs.option_types import Kind, Option, Part
 from swarm.jobs.validation import (
     Interface,
     InvalidOption,
     attribute_errors,
     is_set,
-    normalize_value,
     parse_option,
     spell_option,
-    split_pairs,
 )
 from swarm.wire import OnDrop
-
-__all__ = [
-    "InvalidOption",
-    "JobDefinition",
-    "format_arguments",
-    "format_value",
-    "normalize_value",
-    "resolve_option",
-    "split_pairs",
-]
 
 #: The pseudo-element at the end of a CSS selector.
 _PSEUDO_ELEMENT: Final = re.compile(r"::(?:text|attr\([^()]*\))(?=\s*(?:,|$))")

@@ -11,14 +11,14 @@ from typing import Any, Final
 
 import orjson
 
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition, normalize_value, resolve_option
-from swarm.crawler.jobs.options import OPTIONS, Kind, Option, Part, find_option
+from swarm.crawler.jobs.definition import JobDefinition, resolve_option
+from swarm.crawler.jobs.options import OPTIONS, find_option
 from swarm.crawler.jobs.secrets import Redactor, escape, expand
 from swarm.crawler.jobs.toml import read_toml
 from swarm.errors import ConfigurationError
 from swarm.formatting import shell
-
-__all__ = ["JobFile", "write_job_file"]
+from swarm.jobs.option_types import Kind, Option, Part
+from swarm.jobs.validation import InvalidOption, normalize_value
 
 COMMANDS: Final = ("crawl", "submit")
 #: The command's arguments, which are read and written like an option.

@@ -13,8 +13,6 @@ from swarm.errors import ClosedError, SwarmError
 if TYPE_CHECKING:
     from swarm.crawler.reports.verdict import Verdict
 
-__all__: list[str] = []
-
 #: The longest that a cancelled task waits for its crawl to stop. The rest then happens in the background.
 STOP_TIMEOUT_S: Final = 2.5
 

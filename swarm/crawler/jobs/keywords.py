@@ -7,10 +7,9 @@ import warnings
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 
-from swarm.crawler.jobs.options import Kind, Option, Part, find_option
+from swarm.crawler.jobs.options import find_option
 from swarm.errors import MalformedInput
-
-__all__: list[str] = []
+from swarm.jobs.option_types import Kind, Option, Part
 
 #: Options that are rejected even with a valid selector. Extending this list would break existing calls.
 _RESERVED: Final = ("scope", "include", "exclude", "depth", "max_pages", "since", "follow_nofollow")

@@ -12,16 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from swarm.crawler.jobs.crawls import UrlList, build_rules
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import Part
 from swarm.errors import ApiError
 from swarm.jobs.locks import state_directory
+from swarm.jobs.option_types import Part
 from swarm.model import RefusalCode
 from swarm.wire import RequestOptions, encode
 
 if TYPE_CHECKING:
     from swarm.client import Client
-
-__all__ = ["ResumeFile"]
 
 #: With the spec and the rules, these make a job what it is. Others, such as the rate limit, may change on resuming.
 _IDENTIFYING_OPTIONS: Final = (

@@ -18,8 +18,6 @@ from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile
 from swarm.wire import CrawlRules, RequestOptions, encode
 
-__all__: list[str] = []
-
 #: The keys contain these rules even at their defaults, and newer ones only if they are set.
 _ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
 #: The number of recent jobs in which an interrupted one is looked for.

@@ -6,9 +6,9 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from swarm.crawler.jobs.options import Option
 from swarm.errors import ConfigurationError
 from swarm.formatting.secrets import EMBEDDED_SECRETS
+from swarm.jobs.option_types import Option
 
 _REFERENCE: Final = re.compile(r"\$(\$?)\{([A-Za-z_]\w*)\}", re.ASCII)
 #: The only entries of secret options that are saved. Any other header may carry a credential.

@@ -8,12 +8,11 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, read_increment
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
+from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS
 from swarm.errors import MalformedInput
+from swarm.jobs.validation import InvalidOption
 from swarm.wire import RequestOptions
-
-__all__: list[str] = []
 
 _ONLY_NEXT: Final = "a crawl with pagination follows no other links"
 _NO_COMPARISON: Final = "its rows cannot be compared page by page"

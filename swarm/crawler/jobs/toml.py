@@ -10,8 +10,6 @@ from typing import Any, Final
 
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 MAX_BYTES: Final = 16_000_000
 #: Keys and list entries are counted by their punctuation. Each part of a dotted key is a key.
 MAX_KEYS: Final = 20_000

@@ -2,5 +2,3 @@
 
 It may import ``swarm.content``, ``swarm.urls`` and ``swarm.wire``, but no other part of the crawler.
 """
-
-__all__: list[str] = []

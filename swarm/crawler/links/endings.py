@@ -8,8 +8,6 @@ from __future__ import annotations
 from swarm.content.steps import Progress
 from swarm.crawler.links.skips import HEURISTIC_SKIPS, Skip
 
-__all__: list[str] = []
-
 
 def judge_end(progress: Progress, cause: Skip | None) -> Skip | None:
     """Return the skip to record for the end of a pagination. The list is incomplete if it is in ``HEURISTIC_SKIPS``.

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__: list[str] = []
-
 #: Up to this many affected pages can be a coincidence.
 FEW_PAGES: Final = 4
 

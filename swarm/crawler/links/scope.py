@@ -15,8 +15,6 @@ from swarm.crawler.links.skips import Skip
 from swarm.urls.canonical import canonical, route_of
 from swarm.wire import CrawlRules
 
-__all__ = ["Scope", "clean_url", "family_of", "is_variant", "pattern_of"]
-
 #: Parameters that record where a visitor came from.
 _TRACKING: Final = re.compile(
     r"utm_\w+|(?:gcl|dcl|fbcl|msclk|ycl|twcl|ttcl|igsh|wbra|gbra)id|li_fat_id|srsltid|mc_[ce]id|_ga|_gl|_hs(?:enc|mi)"

@@ -2,5 +2,3 @@
 
 It may import ``swarm.client`` and ``extract``.
 """
-
-__all__: list[str] = []

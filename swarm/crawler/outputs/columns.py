@@ -12,8 +12,6 @@ from typing import Any, Final
 
 from swarm.errors import ConfigurationError
 
-__all__ = ["COLUMNS_KEY", "columns_of", "free_names", "merge_columns", "with_columns"]
-
 COLUMNS_KEY: Final = "_rows"
 #: The prefix for a column whose name is already in use.
 PREFIX: Final = "list_"

@@ -14,8 +14,6 @@ from typing import IO, Any, Final
 
 import orjson
 
-__all__ = ["write_csv", "write_excel", "write_tsv"]
-
 #: Spreadsheets in East Asian locales also accept the full-width forms.
 EQUALS: Final = "=\uff1d"
 SIGNS: Final = f"-+@\uff0d\uff0b\uff20{EQUALS}"

@@ -15,8 +15,6 @@ from swarm.crawler.outputs.sql import Database
 from swarm.crawler.outputs.target import Target
 from swarm.model import TaskId
 
-__all__ = ["Database", "open_table"]
-
 #: Every row has these columns. An index on ``_url`` finds the rows to replace.
 METADATA_COLUMNS: Final = ("_url", "_task", "_cid", "_run")
 

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from swarm.crawler.outputs.s3 import Bucket
     from swarm.crawler.outputs.target import Target
 
-__all__: list[str] = []
-
 
 class Destination:
     """A local file or an S3 object. Access to a bucket is checked on construction."""

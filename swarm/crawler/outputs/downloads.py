@@ -10,8 +10,6 @@ from swarm.storage.outfile import open_outfile
 if TYPE_CHECKING:
     from swarm.client import Client, Result
 
-__all__: list[str] = []
-
 
 def save_files(client: Client, result: Result, directory: Path = Path()) -> Result:
     """Save a result's files, and return the result. Names depend on the content, so existing files are kept."""

@@ -20,8 +20,6 @@ from swarm.crawler.outputs.parquet import count_parquet, write_parquet
 from swarm.formatting.terminal import wrap
 from swarm.storage.outfile import open_outfile
 
-__all__ = ["FORMATS", "Format", "write_rows"]
-
 Row = Mapping[str, Any]
 
 

@@ -12,8 +12,6 @@ from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_repl
 from swarm.errors import BadRun
 from swarm.jobs.report import JobReport, Severity
 
-__all__: list[str] = []
-
 
 def has_values(records: Iterable[Mapping[str, Any]]) -> bool:
     """Return whether any selector matched."""

@@ -25,9 +25,6 @@ from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport
 from swarm.model import TaskId
 
-__all__: list[str] = []
-
-
 #: Returns a value that changes when anything replaces an output's content, or None if the content cannot be read.
 Identify = Callable[[], str | None]
 

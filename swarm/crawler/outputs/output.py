@@ -29,8 +29,6 @@ from swarm.storage.outfile import translate_write_errors
 if TYPE_CHECKING:
     from swarm.crawler.outputs.database import Table
 
-__all__ = ["Output", "open_output"]
-
 
 class Output(Protocol):
     """A destination for a job's rows or pages."""

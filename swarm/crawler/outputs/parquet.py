@@ -21,8 +21,6 @@ from swarm.crawler.outputs.spool import spool_directory
 from swarm.errors import SwarmError
 from swarm.storage.outfile import translate_write_errors
 
-__all__ = ["write_parquet"]
-
 #: Floats cannot represent every integer above this.
 _MAX_EXACT_INT: Final = 2**53
 _INT64_LIMIT: Final = 2**63

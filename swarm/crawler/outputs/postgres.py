@@ -22,8 +22,6 @@ from swarm.crawler.outputs.target import Target
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import TaskId
 
-__all__ = ["Postgres"]
-
 #: PostgreSQL silently truncates longer identifiers.
 MAX_NAME_BYTES: Final = 63
 CONNECT_TIMEOUT_S: Final = 10

@@ -15,8 +15,6 @@ from swarm.content.manifest import UrlOutcome
 from swarm.content.task_names import get_naming
 from swarm.crawler.outputs.columns import columns_of, merge_columns
 
-__all__ = ["URL_FIELDS", "rows_of"]
-
 METADATA_FIELDS: Final = frozenset({"_url", "_task", "_meta", "_cid", "_status", "_reason", "_detail", "_change"})
 #: The fields of a row for task kinds that produce no records.
 URL_FIELDS: Final = frozenset({"status", "final_url", "content_type", "body", "size_bytes"})

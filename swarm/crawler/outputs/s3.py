@@ -18,8 +18,6 @@ from swarm.crawler.outputs.incomplete import describe_kept_output
 from swarm.crawler.outputs.target import Target
 from swarm.errors import ConfigurationError, SwarmError
 
-__all__ = ["Bucket"]
-
 #: An empty object beside the output, which stays if it cannot be deleted. Athena and Spark skip names with this prefix.
 _PROBE_NAME: Final = "_swarm-probe"
 

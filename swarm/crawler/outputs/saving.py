@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from swarm.client import Client, Page, Result
     from swarm.crawler.outputs.car.writer import WrittenArchive
 
-__all__ = ["save"]
-
 #: Limits the number of page bodies in memory.
 PAGE_BATCH_SIZE: Final = 25
 

@@ -24,8 +24,6 @@ from swarm.model import TaskId
 from swarm.process.xdg import get_xdg_home
 from swarm.storage.scratch import DiskSet, ScratchDatabase
 
-__all__ = ["Spool", "spool_directory"]
-
 #: Spools older than this are considered abandoned.
 MAX_AGE_S: Final = 30 * 86_400.0
 _TASK_CHARS: Final = 36

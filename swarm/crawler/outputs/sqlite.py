@@ -16,8 +16,6 @@ from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
 from swarm.model import TaskId
 
-__all__ = ["Sqlite"]
-
 #: Another process may be reading a large table.
 BUSY_TIMEOUT_S: Final = 60.0
 _INT64_LIMIT: Final = 2**63

@@ -18,8 +18,6 @@ from swarm.errors import ConfigurationError
 from swarm.process.extras import install_hint
 from swarm.storage.outfile import check_outfile
 
-__all__ = ["ARCHIVE_FORMATS", "DATABASES", "FORMAT_NAMES", "TABLE", "Target", "read_target"]
-
 #: Formats that store whole pages instead of rows.
 ARCHIVE_FORMATS: Final = ("warc", "wacz", "car")
 #: Formats that are updated in place, keeping unrelated rows.

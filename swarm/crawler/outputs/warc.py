@@ -35,8 +35,6 @@ from swarm.web.encodings import charset_of
 if TYPE_CHECKING:
     from swarm.client import Page
 
-__all__ = ["records_of", "write_wacz", "write_warc"]
-
 #: Headers that describe the bytes on the wire, not the stored body.
 _TRANSFER_HEADERS: Final = frozenset({"content-encoding", "content-length", "transfer-encoding"})
 _SOFTWARE: Final = f"{AGENT}/{swarm.__version__}"

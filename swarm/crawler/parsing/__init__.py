@@ -2,5 +2,3 @@
 
 Within the crawler, it imports only ``extract``.
 """
-
-__all__: list[str] = []

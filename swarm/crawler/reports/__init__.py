@@ -3,5 +3,3 @@
 To add a finding, define it in ``catalog.py`` and count it in ``builder.py``. It may import ``extract`` and ``links``.
 The report's types are in ``swarm.jobs.report``.
 """
-
-__all__: list[str] = []

@@ -45,8 +45,6 @@ if TYPE_CHECKING:
     from swarm.model import Cid
     from swarm.wire import JobView, TaskView
 
-__all__: list[str] = []
-
 #: The largest job whose results a command reads only for a report.
 MAX_JUDGED_TASKS: Final = 20_000
 #: Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it left fewer pages than this.

@@ -12,8 +12,6 @@ from swarm.jobs.report import UNCHECKED as UNCHECKED_CODE
 from swarm.jobs.report import JobFinding, Severity
 from swarm.model import UNCONFIRMED
 
-__all__: list[str] = []
-
 
 class FindingType(NamedTuple):
     """A kind of finding. In ``message``, ``{count}`` is a number of ``noun``. ``remedy`` is for ``build_remedy``."""

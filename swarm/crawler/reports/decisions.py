@@ -11,8 +11,6 @@ from swarm.crawler.reports import catalog
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason, Status
 
-__all__: list[str] = []
-
 #: A table is updated page by page, and this many pages can really become empty at once.
 MAX_EMPTIED_PAGES: Final = 4
 

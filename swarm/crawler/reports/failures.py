@@ -20,8 +20,6 @@ from swarm.storage.scratch import ScratchDatabase
 from swarm.stored_text import is_unresolved_host, read_returned_status
 from swarm.wire import JobView
 
-__all__: list[str] = []
-
 #: Remedies for the failure reasons that need an explanation.
 ADVICE: Final = {
     "address_refused": "pass `--allow-private on` to crawl localhost and private networks",

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from swarm.content.manifest import UrlOutcome
     from swarm.model import Cid
 
-__all__: list[str] = []
-
 #: Unlike ``#!menu``, such a route names a page.
 _PATH_ROUTE: Final = re.compile(r"([^#]*)#!?/(.+)")
 

@@ -12,8 +12,6 @@ from swarm.jobs.report import JobFinding
 if TYPE_CHECKING:
     from swarm.content.manifest import UrlOutcome
 
-__all__: list[str] = []
-
 
 def is_rowless(page: UrlOutcome) -> bool:
     """Return whether a page was read and gave no row."""

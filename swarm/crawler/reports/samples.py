@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from swarm.jobs.report import JobFinding
     from swarm.model import Cid
 
-__all__: list[str] = []
-
 MAX_SAMPLES: Final = 30
 #: For all samples together. Real pages take a few seconds at most, but one deeply nested page can take minutes.
 INSPECTION_TIMEOUT_S: Final = 20.0

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from swarm.content.manifest import ContentRef, UrlOutcome
     from swarm.jobs.report import JobFinding
 
-__all__: list[str] = []
-
 #: Healthy sites have broken links and discontinued products, but they stand for less than this share of the rows.
 MAX_MISSING_SHARE: Final = 0.2
 #: A response took over if it has this share of the pages during its time. Concurrent requests finish out of order.

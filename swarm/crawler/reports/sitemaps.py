@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from swarm.model import Cid
     from swarm.wire import CrawlView
 
-__all__: list[str] = []
-
 #: One sitemap may have 50,000 links, and they are held in memory.
 MAX_SITEMAPS: Final = 5
 

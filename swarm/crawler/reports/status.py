@@ -19,8 +19,6 @@ from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import TERMINAL, Status
 from swarm.wire import CrawlRules, CrawlView, JobView
 
-__all__: list[str] = []
-
 DEFAULT_MAX_PAGES: Final = CrawlRules(start=()).max_pages
 
 

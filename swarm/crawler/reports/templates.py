@@ -17,8 +17,6 @@ if TYPE_CHECKING:
     from swarm.jobs.report import JobFinding
     from swarm.model import Cid
 
-__all__: list[str] = []
-
 #: A page should have had rows if it has this share of the names that all of its template's pages with rows have.
 MIN_SHARE: Final = 0.8
 

@@ -19,8 +19,6 @@ from swarm.jobs.report import JobFinding, JobReport, Severity
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: Besides failures and limits, these notes are logged as warnings, which Python prints by default.
 _WARNED_NOTES: Final = (Skip.NOFOLLOW, catalog.OPT_OUTS.code, catalog.GUESSES.code, catalog.ROWS_WITHOUT_KEY.code)
 #: The options that ``crawl()`` takes in its ``request`` argument.

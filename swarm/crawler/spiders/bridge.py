@@ -32,8 +32,6 @@ from swarm.urls.canonical import canonical
 from swarm.web.own_request import is_reserved_header
 from swarm.wire import Dedupe, NewTask, ResultView, encode
 
-__all__: list[str] = []
-
 #: The key in a task's ``meta`` that holds the request's key.
 _KEY: Final = "request"
 _DEDUPE_TTL_S: Final = 7 * 86_400.0

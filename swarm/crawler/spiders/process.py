@@ -16,8 +16,6 @@ from typing import Final
 
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 _RUNNER: Final = Path(__file__).with_name("scrapy_runner.py")
 #: pip and uv write a script's interpreter on the first line or, if its path is long, in an ``exec`` on the second.
 _INTERPRETER: Final = re.compile(rb"""\A#!(?:/bin/sh\n'''exec' ['"]?)?(/[^\n'"]*?/(?:python|pypy)[\d.]*)\b(?!/)""")

@@ -11,8 +11,6 @@ import msgspec
 
 from swarm.model import JobId
 
-__all__: list[str] = []
-
 
 class RunState(msgspec.Struct, frozen=True):
     """The state of a spider that has not finished."""

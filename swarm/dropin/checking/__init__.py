@@ -1,3 +1,1 @@
 """The comparison of a call's results here and on a worker. ``docs/reference/placement.md`` has the rules."""
-
-__all__: list[str] = []

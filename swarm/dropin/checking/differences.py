@@ -14,8 +14,6 @@ from typing import Any, Final, NamedTuple
 from swarm.dropin.checking.outlines import Array, Binary, Container, Outline
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 #: Processors and libraries round differently, and an iteration magnifies that.
 _ROUNDING: Final = 1e-4
 #: A number below this may be what rounding has left of 0.

@@ -13,8 +13,6 @@ from collections.abc import Iterable, Mapping
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
-__all__: list[str] = []
-
 #: Of a text or a file, only this much is compared.
 MAX_TEXT_BYTES: Final = 100_000
 _MAX_PARTS: Final = 5000

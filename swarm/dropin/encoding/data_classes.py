@@ -24,8 +24,6 @@ from swarm.content.call_values import name_type
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.functions.source import walk_code
 
-__all__: list[str] = []
-
 #: The flag that most compiled classes have.
 _IMMUTABLE_TYPE: Final = 1 << 8
 _TYPES: Final = (bool, bytes, complex, dict, float, frozenset, int, list, object, set, str, tuple)

@@ -16,8 +16,6 @@ from collections.abc import Callable, Iterator
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-__all__: list[str] = []
-
 MAIN: Final = "__main__"
 #: The classes of ``typing`` whose instances are pickled by name.
 _NAMED_TYPES: Final = frozenset({"NewType", "ParamSpec", "TypeAliasType", "TypeVarTuple"})

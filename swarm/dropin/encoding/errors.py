@@ -38,8 +38,6 @@ from swarm.wire import MAX_REPORT_BYTES
 if TYPE_CHECKING:
     from swarm.api.results import Result
 
-__all__: list[str] = []
-
 #: A report also has the message, the state and the traceback, and encodes the copy in base64 twice.
 _MAX_COPY_BYTES: Final = MAX_REPORT_BYTES // 8
 _NO_FILES: Final[dict[Any, Any]] = {}

@@ -11,8 +11,6 @@ from typing import Any, Final, NamedTuple
 
 from swarm.content.dropin_format import pin
 
-__all__: list[str] = []
-
 #: With these actions, NumPy passes an error to the program's handler.
 _HANDLED: Final = ("call", "log")
 

@@ -6,8 +6,6 @@ import logging
 import os
 from typing import Any, Final
 
-__all__: list[str] = []
-
 ROOT: Final = ""
 
 

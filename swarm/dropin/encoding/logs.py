@@ -19,8 +19,6 @@ from swarm.dropin.encoding.loggers import ROOT, find_logger, name_handler
 from swarm.errors import MalformedInput
 from swarm.formatting.terminal import escape_output, is_terminal
 
-__all__: list[str] = []
-
 #: The fields of a record that the caller sets itself.
 _OWN_FIELDS: Final = frozenset({"args", "exc_info", "relativeCreated", *dir(logging.LogRecord)})
 #: The description that was last applied to each logger of this process.

@@ -44,8 +44,6 @@ from swarm.dropin.encoding import definitions
 from swarm.dropin.encoding.definitions import MAIN as MAIN  # noqa: PLC0414
 from swarm.dropin.encoding.definitions import Reduced
 
-__all__: list[str] = []
-
 #: Returns what ``__reduce__`` would, or None to pickle a value as usual.
 Reducer = Callable[[Any], Any]
 _FUNCTION_ATTRIBUTES: Final = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__")

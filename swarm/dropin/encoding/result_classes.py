@@ -19,8 +19,6 @@ from swarm.content.call_values import Rejection, name_type
 from swarm.content.serialization.instances import find_class_attribute, read_attributes, set_attributes
 from swarm.dropin.encoding.data_classes import is_data_class
 
-__all__: list[str] = []
-
 TRUST_HINT: Final = (
     "return plain values, or pass --trust-results (trust_results=True) to unpickle the results of trusted workers"
 )

@@ -22,8 +22,6 @@ from swarm.content.serialization import registry
 from swarm.content.serialization.conversions import check_zone_key
 from swarm.dropin.encoding.result_classes import is_special
 
-__all__: list[str] = []
-
 _IMAGE_MODES: Final = re.compile(r"1|L|LA|P|PA|I|F|I;16[LB]?|RGB|RGBA|CMYK|YCbCr|LAB|HSV")
 _MAX_NAME_CHARS: Final = 100_000
 _POLARS_NUMBERS: Final = re.compile(r"Boolean|U?Int(8|16|32|64)|Float(32|64)")

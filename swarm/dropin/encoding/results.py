@@ -36,8 +36,6 @@ from swarm.dropin.encoding.result_conversions import Conversion, find_conversion
 from swarm.errors import MalformedInput, UnsupportedValue
 from swarm.functions.exceptions import create_exception, find_class, list_arguments
 
-__all__: list[str] = []
-
 _ATOMS: Final = SCALAR_TYPES | {bytes, complex}
 _BUILT_IN_CONTAINERS: Final = frozenset({list, tuple, set, frozenset, dict})
 _CONTAINERS: Final = _BUILT_IN_CONTAINERS | {OrderedDict, Counter, defaultdict, deque, SimpleNamespace, Namespace}

@@ -14,8 +14,6 @@ from typing import Any, Final
 
 from swarm.functions.reporter import WITHHELD_VARIABLES
 
-__all__: list[str] = []
-
 _ZONES: Final = "/usr/share/zoneinfo"
 
 

@@ -2,5 +2,3 @@
 
 ``swarm.functions.view`` is the worker's side, and ``docs/reference/files.md`` has the rules.
 """
-
-__all__: list[str] = []

@@ -14,8 +14,6 @@ from typing import Any, Final
 
 from swarm.content.file_archive import MAX_PATH_BYTES
 
-__all__: list[str] = []
-
 _MAX_ARGUMENTS: Final = 100
 _PLAIN: Final = frozenset({bool, float, int, type(None), BuiltinFunctionType, FunctionType})
 _MAX_COUNTED: Final = 200_000

@@ -56,8 +56,6 @@ from swarm.formatting.secrets import has_private_key
 from swarm.privacy.names import KEY
 from swarm.process.holders import Holders
 
-__all__: list[str] = []
-
 _WITH_CONTENT: Final = (Action.FILE, Action.APPEND)
 _START_BYTES: Final = 4096
 

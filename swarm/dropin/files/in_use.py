@@ -14,8 +14,6 @@ from swarm.content.file_archive import Action, Entry
 from swarm.content.offered_files import Opening
 from swarm.process.holders import Hold, Holders
 
-__all__: list[str] = []
-
 #: The holds that keep a call here, by what it does with the file.
 _EXCLUDING: Final = {
     Opening.READ: ~(Hold.READING | Hold.SHARED_LOCK),

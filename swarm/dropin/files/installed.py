@@ -37,8 +37,6 @@ from swarm.privacy.files import describe_decisions
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: Higher levels take several times as long, and save a tenth.
 _COMPRESSION_LEVEL: Final = 1
 _MAX_LISTED: Final = 3

@@ -24,8 +24,6 @@ from swarm.process.retention import (
     sort_latest_first,
 )
 
-__all__: list[str] = []
-
 #: The limit on one program's intermediate versions. It also bounds what the calls of all earlier programs wrote.
 MAX_KEPT_BYTES: Final = 1_000_000_000
 _SECTION: Final = "files"

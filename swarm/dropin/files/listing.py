@@ -17,8 +17,6 @@ from swarm.privacy.files import decide_file
 from swarm.privacy.names import check_directory, check_private
 from swarm.process.reading import LockKeepingPath
 
-__all__: list[str] = []
-
 #: Nobody misses these.
 CLUTTER: Final = frozenset({"__pycache__", ".DS_Store"})
 

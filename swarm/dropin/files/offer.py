@@ -20,8 +20,6 @@ from swarm.privacy.names import HIDDEN, check_directory, check_private
 from swarm.process.platform import read_start_time_ns
 from swarm.process.xdg import locate_xdg_home
 
-__all__: list[str] = []
-
 _SETTINGS: Final = "it has the settings of the swarm or of other applications"
 _SYSTEM: Final = re.compile(r"(/private)?/(bin|boot|etc|lib\w*|run(?!/media)|sbin|usr|var(?!/tmp|/folders))(/|$)")
 #: The names of our directories among the temporary files.

@@ -13,8 +13,6 @@ from swarm.content.file_archive import Action, Entry
 from swarm.content.file_uses import MEMBERS
 from swarm.process.platform import copy_extended_attributes, read_umask
 
-__all__: list[str] = []
-
 _WRITE_BITS: Final = 0o222
 #: The times in ``os.stat_result`` are floats, which can still tell this difference.
 _STEP_NS: Final = 1000

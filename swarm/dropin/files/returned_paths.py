@@ -13,8 +13,6 @@ from swarm.content.layout import Layout
 from swarm.formatting.file_names import fold, is_instruction_name
 from swarm.privacy.names import ENVIRONMENT, ENVIRONMENT_MARKERS, HIDDEN, check_private, is_environment
 
-__all__: list[str] = []
-
 EXECUTABLE: Final = "it could be run"
 NOT_OFFERED: Final = "it is outside the program's own directories"
 READ_ONLY: Final = "it is shared with --read"

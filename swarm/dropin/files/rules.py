@@ -17,8 +17,6 @@ from swarm.content.layout import Layout, find_root, is_reproducible
 from swarm.errors import ConfigurationError
 from swarm.privacy.names import ENVIRONMENT, HIDDEN, check_private, is_environment
 
-__all__: list[str] = []
-
 _MAX_EXAMINED: Final = 1000
 #: These are links on a Mac, but directories in every sandbox.
 _FIXED_DIRECTORIES: Final = ("/etc", "/tmp")  # noqa: S108 -- it is only compared

@@ -37,8 +37,6 @@ from swarm.process.reading import LockKeepingPath
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: The average size of a run. It doubles until there are no more than ``_MAX_RUNS``, because each block has a cost.
 _MIN_RUN_BYTES: Final = 32 * 1024
 _MAX_RUNS: Final = 2000

@@ -24,8 +24,6 @@ from swarm.dropin.files.listing import DIRECTORY, Listing, Stamp
 from swarm.functions.file_events import COMMAND_EVENTS, FILE_EVENTS, READING, WRITING_FLAGS, Operation, decode_event
 from swarm.process.platform import list_shared_mappings
 
-__all__: list[str] = []
-
 #: A burst ends with a pause of this length, or of the time that a listing takes, if that is shorter.
 _MAX_PAUSE_S: Final = 0.1
 #: The files that were opened last may still be open, so they are checked for every call.

@@ -14,8 +14,6 @@ from swarm.model import Cid, JobId
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: Up to this size, a further copy of a pickle costs less than the requests that would avoid it.
 MAX_COPIED_BYTES: Final = 8 * LEAF_BYTES
 #: A request may have 4 MiB.

@@ -23,8 +23,6 @@ from swarm.dropin.files.writing import STAGING_PREFIX
 from swarm.privacy.files import is_cache_token
 from swarm.privacy.known import is_dotenv
 
-__all__: list[str] = []
-
 _BLOCK_BYTES: Final = 512
 
 

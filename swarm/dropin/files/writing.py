@@ -15,8 +15,6 @@ from typing import Final, NamedTuple, Self
 from swarm.content.file_archive import Action, digest_pieces, find_entry, read_file
 from swarm.process.platform import exchange_paths, rename_exclusively
 
-__all__: list[str] = []
-
 STAGING_PREFIX: Final = ".swarm-staged-"
 #: A file with this prefix may be the only copy of a user's version, so nothing cleans it away after a kill.
 _DISPLACED_PREFIX: Final = ".swarm-replaced-"

@@ -1,3 +1,1 @@
 """The code that runs only in a child process. It may import ``encoding``, ``resuming`` and ``files``."""
-
-__all__: list[str] = []

@@ -8,8 +8,6 @@ from typing import Final
 
 from swarm.dropin.resuming.contents import MAX_TIME_SHARE
 
-__all__: list[str] = []
-
 #: An estimate for the work on one event that is too short to measure.
 EVENT_S: Final = 1.5e-6
 

@@ -17,8 +17,6 @@ from swarm.formatting.paths import show_path
 from swarm.process.open_files import OpenFile, find_buffers, list_writable_files, stamp_open_files
 from swarm.process.platform import is_forked
 
-__all__: list[str] = []
-
 
 class HeldFiles:
     """The files of this process.

@@ -17,8 +17,6 @@ from swarm.functions.file_events import AUDITED, FILE_EVENTS
 from swarm.functions.file_recorder import UNAUDITED, FileRecorder, find_functions
 from swarm.functions.wrappers import Announcer, declare_support, is_library
 
-__all__: list[str] = []
-
 #: The functions that can append to a file. They stay wrapped when recording stops.
 _APPENDERS: Final = ("open", "system")
 #: The import system and the recorder test many paths with these.

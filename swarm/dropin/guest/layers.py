@@ -20,8 +20,6 @@ from swarm.content.dropin_format import pin
 from swarm.dropin.encoding.pickling import MAIN
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 #: A pickle, or the file that has it.
 Source = bytes | Path
 

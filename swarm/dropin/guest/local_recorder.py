@@ -44,8 +44,6 @@ from swarm.functions.file_recorder import PATH, Commands, FileRecorder
 from swarm.functions.wrappers import Announcer, find_caller, get_package, is_library, iter_frames, watch_method
 from swarm.process.platform import find_descriptor_path
 
-__all__: list[str] = []
-
 #: The index of calls that are never reused. What they read still counts for later ones.
 UNRECORDED: Final = -1
 _VOLATILE: Final = ("/dev/null", "/dev/shm/sem.", "/dev/std", "/proc/", "/sys/")  # noqa: S108 -- it is only compared

@@ -13,8 +13,6 @@ from swarm.dropin.resuming.contents import DIGESTED_BYTES_PER_S, FREE_DIGESTS_S,
 from swarm.dropin.resuming.records import ABSENT, CONTENT_KINDS, Digested, Identity, Observation, Record, observe
 from swarm.functions.inputs import Arguments, Inputs, read_arguments
 
-__all__: list[str] = []
-
 #: With less time left than this, a process no longer tells its calls' inputs apart.
 _DIVIDING_S: Final = 0.05
 #: Inputs are digested only with more time left than this, because that is the least important part of the record.

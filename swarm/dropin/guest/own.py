@@ -36,8 +36,6 @@ from swarm.dropin.guest.task_pipe import read_task
 from swarm.dropin.guest.witness import Witness, get_witness
 from swarm.dropin.resuming.records import TaskKey
 
-__all__: list[str] = []
-
 #: A function, its arguments and its keyword arguments.
 Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
 #: The arguments of ``get_witness``, or None if there is no journal.

@@ -14,8 +14,6 @@ from typing import Any, Final
 from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.process.platform import count_pending_c_output
 
-__all__: list[str] = []
-
 _STDOUT: Final = 1
 _STDERR: Final = 2
 _MAX_OUTPUT_BYTES: Final = 16_000_000

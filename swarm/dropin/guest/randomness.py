@@ -9,8 +9,6 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: The functions that return the state of a global generator, by their module.
 _STATE_READERS: Final = {"random": "getstate", "numpy.random": "get_state", "torch": "get_rng_state"}
 

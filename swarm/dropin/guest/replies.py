@@ -13,8 +13,6 @@ from typing import Any
 
 from swarm.dropin.loading import load
 
-__all__: list[str] = []
-
 
 class _LenientUnpickler(pickle._Unpickler):
     """A slow unpickler that skips an exception's constructor if that fails."""

@@ -47,8 +47,6 @@ from swarm.functions.inputs import read_arguments
 from swarm.functions.wrappers import is_library
 from swarm.process.platform import open_write_counter
 
-__all__: list[str] = []
-
 #: A group ends once its results and its output have this size.
 _MAX_GROUP_BYTES: Final = 4_000_000
 _NUMBERS: Final = frozenset({int, float, bool, type(None)})

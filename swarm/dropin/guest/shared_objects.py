@@ -17,8 +17,6 @@ from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition, list_ho
 from swarm.dropin.guest.layers import CallReader
 from swarm.functions.wrappers import is_library
 
-__all__: list[str] = []
-
 
 class _Snapshot(NamedTuple):
     """A value's digest, and the mutable objects within it by their IDs."""

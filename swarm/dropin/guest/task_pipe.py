@@ -13,8 +13,6 @@ from multiprocessing.connection import Connection
 from types import SimpleNamespace
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: The pieces of a message.
 Message = list[bytes]
 #: The number of the task, and the size of its pickle.

@@ -37,8 +37,6 @@ from swarm.process.open_files import has_unnamed_shared_memory
 from swarm.process.platform import read_fields
 from swarm.process.retention import LIMIT_VARIABLE, Allowance
 
-__all__: list[str] = []
-
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.
 _FREE_S: Final = 0.1
 #: Creating a semaphore writes this much. The import of joblib does that to test whether it can.

@@ -31,5 +31,3 @@ On the host:
 
 Both ends use ``link``, which has their protocol, and ``resumable``.
 """
-
-__all__: list[str] = []

@@ -23,8 +23,6 @@ from swarm.dropin.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Soc
 from swarm.dropin.hosts.workspace import PORT_FILE, locate_cache, open_workspace, remove_expired
 from swarm.process.platform import keep_freed_memory
 
-__all__: list[str] = []
-
 #: The URL that the root calls its own. Nothing has that name, so a worker's key can go only to its agent.
 ROOT_URL: Final = "http://root.invalid"
 _WORKER: Final = """import sys

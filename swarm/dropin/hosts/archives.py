@@ -31,8 +31,6 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-__all__: list[str] = []
-
 #: What a worker for functions imports.
 WORKER_PACKAGES: Final = (
     *("ada-url", "anyio", "attrs", "backports-zstd", "base58", "brotli", "cachetools", "certifi", "cffi"),

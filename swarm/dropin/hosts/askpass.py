@@ -11,8 +11,6 @@ import sys
 from pathlib import Path
 from typing import Final
 
-__all__: list[str] = []
-
 NO_TERMINAL: Final = "ssh has a question, but the program is not in a terminal's foreground"
 #: It names the file that is created when ssh gets a password. A jump host's stderr may be discarded.
 MARKER_VARIABLE: Final = "SWARM_ASKPASS_MARKER"

@@ -19,8 +19,6 @@ from swarm.dropin.hosts.places import Place
 from swarm.dropin.resuming.scripts import identify_script
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 #: The names in a hub's directory.
 SOCKET_FILE: Final = "hub"
 PROMPT_FILE: Final = "prompt"

@@ -16,8 +16,6 @@ from swarm.dropin.hosts.lifecycle import Failure
 from swarm.dropin.hosts.places import Place, add_srun_defaults
 from swarm.process.platform import expand_slurm_counts
 
-__all__: list[str] = []
-
 #: A host's shell ends if it gets no input for this long.
 READ_LIMIT_S: Final = 45
 LOGGED_IN: Final = "swarm-has-logged-in"

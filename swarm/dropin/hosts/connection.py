@@ -34,8 +34,6 @@ from swarm.privacy.variables import list_doubtful, list_inheritable, list_portab
 if TYPE_CHECKING:
     from swarm.dropin.hosts.setup import Plan
 
-__all__: list[str] = []
-
 #: A place that starts within this time is not reported as queued, or as connecting.
 _QUIET_QUEUE_S: Final = 2.0
 _QUIET_LOGIN_S: Final = 10.0

@@ -26,8 +26,6 @@ from swarm.net.certificates import trust_certificates
 from swarm.process.retention import measure_tree
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 _TIMEOUT_S: Final = 60.0
 #: The pauses between attempts. They start again whenever an attempt has made progress.
 _PAUSES_S: Final = (0.1, 0.5, 2.0, 5.0)

@@ -24,8 +24,6 @@ from swarm.dropin.resuming.records import (
 from swarm.formatting.paths import show_path
 from swarm.process.file_caches import refresh_paths
 
-__all__: list[str] = []
-
 #: A host cannot add other records to the journal, because those have pickles.
 _RECORDS: Final = msgspec.msgpack.Decoder(Begun | Digested | Opened | Witnessed)
 

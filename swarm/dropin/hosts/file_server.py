@@ -31,8 +31,6 @@ from swarm.formatting.terminal import escape_line
 from swarm.model import Cid
 from swarm.privacy.files import check_mode, decide_file
 
-__all__: list[str] = []
-
 #: A file of up to this size comes with its description, which saves a round trip. Only such files are sent in advance.
 _MAX_INLINE_BYTES: Final = 64 * 1024
 _MAX_PREDICTED_BYTES: Final = 2_000_000

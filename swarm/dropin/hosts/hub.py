@@ -28,8 +28,6 @@ from swarm.pool.disclosures import Disclosures
 if TYPE_CHECKING:
     from swarm.dropin.hosts.file_server import FileServer
 
-__all__: list[str] = []
-
 _TICK_S: Final = 0.25
 #: Indexes and proxies reset connections if there are many at once.
 _MAX_DOWNLOADS: Final = 4

@@ -26,8 +26,6 @@ from swarm.dropin.hosts.resumable import resume_download
 from swarm.dropin.hosts.workspace import locate_cache, use_cache
 from swarm.process.inventory import has_lost_files, record_files
 
-__all__: list[str] = []
-
 _LISTING: Final = re.compile(r"/simple/([a-z0-9-]+)/")
 _WHEEL: Final = re.compile(r"/files/([0-9a-f]{64})/[^/]+")
 #: The owner's proxy cannot reach the agent's port.

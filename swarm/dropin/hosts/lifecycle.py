@@ -9,8 +9,6 @@ from typing import Final
 
 import attrs
 
-__all__: list[str] = []
-
 #: A batch job or a step is released after this long without calls.
 IDLE_S: Final = 60.0
 #: By default, sshd drops connections once ten have not logged in. Any hosts may share a jump host.

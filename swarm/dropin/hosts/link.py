@@ -18,8 +18,6 @@ from typing import Any, Final
 
 from swarm.process.platform import enlarge_pipe
 
-__all__: list[str] = []
-
 #: Either end gives up after this long without data.
 SILENCE_S: Final = 30.0
 PING_INTERVAL_S: Final = 5.0

@@ -12,8 +12,6 @@ from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.terminal import escape_text, wrap_notice
 from swarm.pool.log import start_line
 
-__all__: list[str] = []
-
 _STDERR: Final = 2
 _RETRY_S: Final = 0.2
 _MAX_LISTED_FILES: Final = 10

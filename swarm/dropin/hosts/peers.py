@@ -20,8 +20,6 @@ from swarm.dropin.hosts.shell import HostError
 if TYPE_CHECKING:
     from swarm.dropin.hosts.archives import Archive
 
-__all__: list[str] = []
-
 #: Sending an input this often takes about as long as sending libp2p. A block has up to 1 MiB.
 _MIN_BLOCKS: Final = 32
 #: Downloads pause for at most this long while the hosts start their peers.

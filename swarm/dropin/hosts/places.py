@@ -8,8 +8,6 @@ from typing import Final, NamedTuple
 
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 ON_VARIABLE: Final = "SWARM_ON"
 MAX_WORKERS: Final = 256
 #: The programs that queue a command. They affect only defaults and messages, so any other scheduler works too.

@@ -16,8 +16,6 @@ from typing import Any, BinaryIO
 
 from swarm.dropin.hosts.workspace import UNWRITABLE_ERRNOS
 
-__all__: list[str] = []
-
 Opener = Callable[[urllib.request.Request], Any]
 
 

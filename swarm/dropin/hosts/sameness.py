@@ -15,8 +15,6 @@ from swarm.dropin.hosts.client import Installation
 from swarm.dropin.hosts.shell import HostError, Shell
 from swarm.privacy.variables import list_inheritable
 
-__all__: list[str] = []
-
 #: It prints an ``Environment``. Equal names in the packages' directories mean equal versions. Those directories need
 #: not be the same files, because each node of a cluster may have its own copy of the system's Python.
 _DESCRIBE: Final = """import hashlib, json, os, sys

@@ -19,8 +19,6 @@ from swarm.formatting.counts import list_names
 from swarm.formatting.sizes import format_bytes
 from swarm.process.inventory import COUNT_FILE
 
-__all__: list[str] = []
-
 _AGENT: Final = "from swarm.dropin.hosts.agent import main; main()"
 _DESCRIBE_SYSTEM: Final = "uname -sm; getconf GNU_LIBC_VERSION 2>/dev/null || ldd --version 2>&1 | head -n 1"
 HOME_CACHE: Final = '"${XDG_CACHE_HOME:-$HOME/.cache}/task-swarm/hosts"'

@@ -30,8 +30,6 @@ from swarm.dropin.hosts.uplink import Upload
 from swarm.errors import SwarmError
 from swarm.process.locks import is_held
 
-__all__: list[str] = []
-
 #: Unpacking on a network file system can be slow.
 _REQUEST_LIMIT_S: Final = 600.0
 #: The braces make the shell read all of this before it runs any, and never run a request that was cut off. Login

@@ -18,8 +18,6 @@ from swarm.dropin.hosts.client import ESCAPED_PREFIX, LISTENER
 from swarm.dropin.hosts.places import Place
 from swarm.process.fast_import import configure_process, import_lean
 
-__all__: list[str] = []
-
 _TERMINAL_SIGNALS: Final = (
     signal.SIGHUP,
     signal.SIGINT,

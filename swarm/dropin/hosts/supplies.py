@@ -18,8 +18,6 @@ from swarm.process.platform import read_umask
 if TYPE_CHECKING:
     from swarm.dropin.hosts.archives import Archive
 
-__all__: list[str] = []
-
 
 class Supplies:
     """What a hub's hosts are compared with, and what they get.

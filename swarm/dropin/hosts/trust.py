@@ -18,8 +18,6 @@ from swarm.dropin.hosts.places import Place
 from swarm.errors import ConfigurationError
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 #: These settings of ssh select an account. Behind different jump hosts, one address means different machines.
 _ACCOUNT_SETTINGS: Final = ("user", "hostname", "port", "proxyjump", "proxycommand")
 #: Unlike any other remote command, this one cannot lead to another machine or user.

@@ -13,8 +13,6 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-__all__: list[str] = []
-
 #: At this rate, Python and the worker arrive within seconds, so nobody waits.
 _FAST_BYTES_PER_S: Final = 10_000_000
 #: A host that is this many times slower than another is limited by its own connection.

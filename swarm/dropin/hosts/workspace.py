@@ -16,8 +16,6 @@ from swarm.process.locks import is_held, try_lock
 from swarm.process.retention import delete_tree, has_expired
 from swarm.process.xdg import get_xdg_home
 
-__all__: list[str] = []
-
 #: An entry of a cache is removed once it has not been used for this long.
 EXPIRY_S: Final = 30 * 24 * 3600
 UNWRITABLE_ERRNOS: Final = (errno.EACCES, errno.EDQUOT, errno.ENOSPC, errno.EROFS)

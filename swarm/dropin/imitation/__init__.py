@@ -13,5 +13,3 @@ released programs rely on them. A difference outside the contract in the drop-in
 - ``library_watch``, ``library_changes``, ``library_values`` and ``class_setups``: the watching of libraries.
 - ``library_sites``, ``effects``, ``stores``, ``script``, ``sources`` and ``uses``: the searches of source.
 """
-
-__all__: list[str] = []

@@ -8,8 +8,6 @@ from __future__ import annotations
 from types import FunctionType
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: Each recorded class and the names of its attributes, by its ID. A metaclass may define ``__hash__``.
 _classes: Final[dict[int, tuple[type, frozenset[str]]]] = {}
 

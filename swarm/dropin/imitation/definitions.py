@@ -18,8 +18,6 @@ from swarm.dropin.pickles.reducers import list_own_reducers
 from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import Obstacle
 
-__all__: list[str] = []
-
 Step = tuple[Callable[..., object], tuple[object, ...]]
 
 

@@ -15,8 +15,6 @@ from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import GENERATOR_TYPES
 
-__all__: list[str] = []
-
 _SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
 _METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)
 

@@ -27,8 +27,6 @@ from swarm.dropin.recorder import digest_value, note_generator
 from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
 
-__all__: list[str] = []
-
 
 @attrs.define(eq=False, slots=False)
 class _Function:

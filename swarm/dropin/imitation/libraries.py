@@ -25,8 +25,6 @@ from swarm.functions.distributions import Distribution
 if TYPE_CHECKING:
     from swarm.dropin.job.swarms import OtherMachines
 
-__all__: list[str] = []
-
 
 class Libraries:
     """The changes that a pool's own processes have, for the libraries that its calls can use.

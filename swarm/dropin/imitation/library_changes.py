@@ -23,8 +23,6 @@ from swarm.formatting.secrets import is_sensitive_name
 from swarm.privacy.known import MIN_SECRET_CHARS
 from swarm.privacy.values import has_suspect_name, is_plain, is_random
 
-__all__: list[str] = []
-
 _IMPORT_TIMEOUT_S: Final = 120
 _TEXT_OPERATIONS: Final = frozenset({"BINUNICODE", "BINBYTES", "SHORT_BINBYTES"})
 #: A text in a library's source: a string, an attribute or a keyword.

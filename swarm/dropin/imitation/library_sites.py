@@ -23,8 +23,6 @@ from swarm.dropin.imitation.stores import list_stores, resolve
 from swarm.dropin.imitation.uses import COMMAND, Action, Use, get_namespace, list_file_uses, list_function_uses
 from swarm.dropin.pickles.own_modules import is_own
 
-__all__: list[str] = []
-
 #: The setters of the options that ``library_options`` sends.
 OPTIONS: Final = re.compile(
     r"mpmath\.mp\.(dps|prec)|numpy\.(set_printoptions|seterr|seterrcall)"

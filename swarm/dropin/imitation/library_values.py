@@ -14,8 +14,6 @@ import sys
 from collections.abc import Sequence
 from typing import Any, Final
 
-__all__: list[str] = []
-
 #: A module, some attributes, and whether the last is a function that returns the value.
 Address = tuple[str, tuple[str, ...], bool]
 #: A value's type, its digest, its pickle unless that is large or impossible, and the items of a dictionary.

@@ -28,8 +28,6 @@ from swarm.dropin.imitation.library_sites import Variable, is_library
 from swarm.dropin.imitation.uses import Action, get_namespace, list_function_uses, read_source
 from swarm.dropin.pickles.own_modules import is_own
 
-__all__: list[str] = []
-
 #: A variable with more is a table of data.
 _MAX_ITEMS: Final = 1000
 _MAX_CONTAINERS: Final = 50

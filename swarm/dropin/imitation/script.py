@@ -14,8 +14,6 @@ from swarm.dropin.imitation.uses import list_changed_names
 from swarm.dropin.pickles.globals import Script
 from swarm.dropin.pickles.state import list_bound
 
-__all__: list[str] = []
-
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")
 

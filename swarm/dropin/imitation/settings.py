@@ -31,8 +31,6 @@ from swarm.dropin.recorder import digest_value
 from swarm.dropin.resuming.records import Settings
 from swarm.dropin.resuming.runs import STARTED_NS, Runs
 
-__all__: list[str] = []
-
 DIGEST_BYTES: Final = 8
 LIBRARIES: Final = "swarm.dropin.imitation.libraries"
 #: Searching this much source takes about 20 ms.

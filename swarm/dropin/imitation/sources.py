@@ -20,8 +20,6 @@ from swarm.dropin.imitation.uses import get_namespace
 from swarm.dropin.resuming.runs import STARTED_NS
 from swarm.functions.source import walk_code
 
-__all__: list[str] = []
-
 #: The spec of each loaded module whose file has been read, and its content. Reloading a module gives it another spec.
 _imported: Final[dict[Path, tuple[object, bytes]]] = {}
 

@@ -10,8 +10,6 @@ from typing import Any, Final, NamedTuple
 from swarm.dropin.imitation.uses import LITERAL, Action, Use, get_namespace, list_all_uses
 from swarm.dropin.pickles.own_modules import is_own
 
-__all__: list[str] = []
-
 #: A module, and the attributes that lead from it to a value.
 Address = tuple[str, tuple[str, ...]]
 #: The number of functions through which a call is followed.

@@ -15,8 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from swarm.functions.source import walk_code
 
-__all__: list[str] = []
-
 #: The file name of a program that follows ``-c``.
 COMMAND: Final = "<string>"
 #: The source of a value that is written out.

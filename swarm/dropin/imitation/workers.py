@@ -40,8 +40,6 @@ from swarm.privacy.source import describe_function
 if TYPE_CHECKING:
     from swarm.dropin.job.swarms import OtherMachines
 
-__all__: list[str] = []
-
 _TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
 
 

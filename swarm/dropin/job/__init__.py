@@ -1,3 +1,1 @@
 """The parts of a pool's job: its swarm, its tasks, and the choice of those to copy or split."""
-
-__all__: list[str] = []

@@ -9,8 +9,6 @@ from typing import Final
 
 from swarm.dropin.lanes.base import Group
 
-__all__: list[str] = []
-
 #: Groups are checked about once a second, so this is over at the second check.
 _MIN_PATIENCE_S: Final = 0.75
 #: The slow call starts again, so a duration that its function has already shown is no reason to split a group.

@@ -44,8 +44,6 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 _CHECK_INTERVAL_S: Final = 0.1
 #: A pool that waits for a worker has no tasks yet, so it reports no demand. To get a worker started, it also reports
 #: one task under this ID.

@@ -20,8 +20,6 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: After a longer pause, a pool connects again, because the login may have changed.
 _MAX_PAUSE_S: Final = 5.0
 _MAX_COUNT_AGE_S: Final = 2.0

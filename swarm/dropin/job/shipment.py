@@ -19,8 +19,6 @@ from swarm.dropin.resuming.records import TaskKey
 from swarm.functions.definitions import Definition
 from swarm.pool.calls import Draft
 
-__all__: list[str] = []
-
 
 @attrs.frozen(kw_only=True, eq=False)
 class Shipment:

@@ -14,8 +14,6 @@ from swarm.model import Status, TaskId
 from swarm.wire import TaskView
 from swarm.wire.workers import KindSupport
 
-__all__: list[str] = []
-
 #: A copy starts from the beginning, so it would rarely overtake a worker that is less slow.
 _SLOW_FACTOR: Final = 3
 #: A task that takes less than this is not worth a copy.

@@ -68,8 +68,6 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 #: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
 _RELEASED_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON

@@ -1,3 +1,1 @@
 """The keys by which a resumed run recognizes a call, and what its result depends on."""
-
-__all__: list[str] = []

@@ -21,8 +21,6 @@ from swarm.formatting.terminal import escape_line
 from swarm.functions.imports import Module, list_modules
 from swarm.functions.source import ARGUMENT_READERS
 
-__all__: list[str] = []
-
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
 #: The keys of 0.4.0 have these. ``swarm.dropin.imitation.settings`` compares the others.

@@ -3,5 +3,3 @@
 ``base`` is what the scheduler sees of a lane. ``own`` has the program's processes, and ``job`` runs groups as the tasks
 of a job. ``helpers`` wraps that lane when both share the calls, so that the program never waits for the network.
 """
-
-__all__: list[str] = []

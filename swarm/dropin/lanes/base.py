@@ -12,8 +12,6 @@ import attrs
 from swarm.dropin.calls import Call
 from swarm.dropin.counts import Work
 
-__all__: list[str] = []
-
 #: Writes a call's output and files, and returns whether it has succeeded, and its value or exception. It may instead
 #: raise ``NeedsThisMachine``, without any effect.
 Reader = Callable[[], tuple[bool, Any]]

@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from swarm.dropin.sending.sampler import Sampler
     from swarm.dropin.sending.sender import Sender
 
-__all__: list[str] = []
-
 #: The time after which a root that could not be reached is tried again.
 _RETRY_S: Final = 30.0
 #: Checking, sending and loading the globals takes about this many times as long as digesting them.

@@ -37,8 +37,6 @@ from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.futures import CallFuture
 from swarm.pool.swarms import get_connections
 
-__all__: list[str] = []
-
 #: Until a task's round trip has been measured, it is taken for this many requests to the root.
 _REQUESTS_PER_TASK: Final = 4
 #: The first tasks may wait for imports. If that counted, workers might get no further task that could correct it.

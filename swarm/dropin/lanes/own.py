@@ -35,8 +35,6 @@ from swarm.dropin.resuming.records import OWN_PREFIX, TaskKey
 from swarm.pool.processes import Processes
 from swarm.process.platform import count_pending_c_output
 
-__all__: list[str] = []
-
 #: Runs a task in loky's processes, and returns a future for the list with its reply.
 RunInLoky = Callable[[Task], Future[list[Reply]]]
 #: What a process has read counts for all later tasks of its job, and all pools share loky's processes.

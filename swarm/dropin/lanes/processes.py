@@ -29,8 +29,6 @@ from swarm.dropin.lanes.base import Lane
 from swarm.dropin.loading import Reference
 from swarm.errors import TaskError
 
-__all__: list[str] = []
-
 #: Gets a task's reply, or its exception.
 Done = Callable[[Reply | BaseException], None]
 _SERVE: Final = Reference("swarm.dropin.guest.own", "serve")

@@ -3,5 +3,3 @@
 The program gets the drop-ins and a few small packages (``runtime``), which it cannot see. The client and its many
 dependencies stay in a second process (``broker``), which the program's pools reach through a ``proxy``.
 """
-
-__all__: list[str] = []

@@ -25,8 +25,6 @@ from swarm.model import JobId, RefusalCode, Status
 from swarm.pool import connections
 from swarm.wire import NewTask
 
-__all__: list[str] = []
-
 _CHECK_INTERVAL_S: Final = 0.2
 #: The methods that the broker intercepts. Their names come from the class, so a renamed one cannot skip the budget.
 _SUBMIT: Final = Client.submit.__name__

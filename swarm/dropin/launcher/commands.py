@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 from swarm.dropin.launcher.interpreters import find_on_path
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 _HEAD_BYTES: Final = 8192
 _PYTHON: Final = r"(?i)(.*-)?(python|pypy)[\d.]*[a-z]?"
 #: Installers start a script with ``sh`` if the interpreter's path is long, relative or has a space. Python reads the

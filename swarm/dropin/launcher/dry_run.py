@@ -42,8 +42,6 @@ from swarm.privacy.variables import (
     list_words,
 )
 
-__all__: list[str] = []
-
 
 def list_and_exit(options: Mapping[str, Any]) -> NoReturn:
     code = 0

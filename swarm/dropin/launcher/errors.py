@@ -19,8 +19,6 @@ from swarm.dropin.notices import LOCAL_HINT
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError, TaskError
 from swarm.formatting.terminal import escape_text, fit
 
-__all__: list[str] = []
-
 _WITH_LOCAL_HINT: Final = "To use workers only when the root answers, use: swarm python --with-local"
 _LOGOUT_HINT: Final = "To stop using this root, run: swarm logout"
 _VARIABLES_HINT: Final = "To stop using this root, unset SWARM_URL and SWARM_KEY."

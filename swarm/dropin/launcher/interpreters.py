@@ -11,8 +11,6 @@ from typing import Final
 from swarm.errors import ConfigurationError
 from swarm.process.xdg import locate_xdg_home
 
-__all__: list[str] = []
-
 _PRINT_EXECUTABLE: Final = "import sys; sys.stdout.write(sys.executable)"
 
 

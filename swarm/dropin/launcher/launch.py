@@ -20,8 +20,6 @@ from swarm.dropin.launcher.commands import allow_variables, has_flag, locate_com
 from swarm.dropin.launcher.interpreters import find_python, find_runtime
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 _STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
 _PLACE_FLAGS: Final = frozenset({"--on", "--with-local", "--no-local"})
 

@@ -20,8 +20,6 @@ from swarm.formatting.terminal import escape_line
 from swarm.model import JobId, Status
 from swarm.wire.preparations import PreparationView, summarize_preparations
 
-__all__: list[str] = []
-
 _STDERR: Final = 2
 _SAVE: Final = "\x1b7"
 _RESTORE: Final = "\x1b8"

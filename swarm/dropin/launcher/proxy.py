@@ -21,8 +21,6 @@ import msgspec
 from swarm.errors import SwarmError
 from swarm.net.interruption import get_thread_interruption
 
-__all__: list[str] = []
-
 
 class Reply(enum.Enum):
     """The first part of each message from the broker."""

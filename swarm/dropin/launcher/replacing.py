@@ -39,8 +39,6 @@ from swarm.formatting.terminal import escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG, LineHandler
 from swarm.pool.processes import BROKER, close_in_process
 
-__all__: list[str] = []
-
 _STDERR: Final = 2
 #: A program that ends sooner asks its hub only briefly, because that may still be starting.
 _HUB_START_S: Final = 2.0

@@ -19,8 +19,6 @@ from swarm.dropin import private_interfaces
 from swarm.errors import ConfigurationError
 from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_compiled_requirements, locate_module
 
-__all__: list[str] = []
-
 #: What a pool needs beside the modules of a child process.
 _POOL_MODULES: Final = ("cachetools", "packaging", "pathspec")
 _COMPILED_MODULES: Final = (*COMPILED_MODULES, "blake3")

@@ -11,8 +11,6 @@ from swarm.dropin.verdict import Verdict
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.durations import format_run_time
 
-__all__: list[str] = []
-
 #: Splitting calls that are shorter on average would save less than further processes take to start.
 _LONG_CALL_S: Final = 3.0
 _SPLIT_ADVICE: Final = (

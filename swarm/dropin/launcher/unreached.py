@@ -21,8 +21,6 @@ from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.placement import LAUNCH
 from swarm.functions.wrappers import get_package, iter_frames, watch_method
 
-__all__: list[str] = []
-
 #: A single thread or process is usually a helper, such as a logger.
 _MIN_STARTED: Final = 2
 #: These start threads and processes on behalf of their callers.

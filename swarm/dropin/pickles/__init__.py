@@ -1,3 +1,1 @@
 """The caller's search for what calls need: their globals, their shared arguments, and objects that cannot leave."""
-
-__all__: list[str] = []

@@ -8,8 +8,6 @@ from typing import Any, Final
 from swarm.dropin.encoding.pickling import Pickler, are_instances_alike
 from swarm.dropin.pickles.restrictions import may_be_shared
 
-__all__: list[str] = []
-
 
 class BulkPickler(Pickler):
     """A pickler that examines only the first instance of an ordinary class. Its pickles are those of ``Pickler``."""

@@ -15,8 +15,6 @@ from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import MAIN, is_definition
 from swarm.dropin.pickles.own_modules import is_own
 
-__all__: list[str] = []
-
 #: Each constant has its own pickle, so whatever several refer to is repeated.
 _MAX_BYTES: Final = 100_000
 #: These hold the program's objects. The interpreter keeps the last result in ``builtins``.

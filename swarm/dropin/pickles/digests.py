@@ -21,8 +21,6 @@ from swarm.dropin.encoding.pickling import (
 )
 from swarm.dropin.pickles.bulk import BulkPickler
 
-__all__: list[str] = []
-
 _MAX_DIGESTED_BYTES: Final = 10**9
 _ADDRESS: Final = re.compile(r"(?<=\w:)[0-9]{6,20}")
 

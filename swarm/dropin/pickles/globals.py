@@ -29,8 +29,6 @@ from swarm.dropin.pickles.state import State
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.errors import ConfigurationError
 
-__all__: list[str] = []
-
 _numbers: Final = itertools.count(1)
 
 

@@ -23,8 +23,6 @@ from swarm.dropin.guest.layers import set_global
 from swarm.dropin.pickles.bulk import BulkPickler
 from swarm.dropin.pickles.constants import Constants
 
-__all__: list[str] = []
-
 #: A worker has NumPy only if calls use it.
 _FIND_NAN: Final = "__import__(name).nan if name in sys.modules or finder.find_spec(name) else float('nan')"
 #: Shuffling this many members in all takes about 20 ms, and finds the order of nearly every short literal.

@@ -13,8 +13,6 @@ from swarm.dropin.encoding.pickling import MAIN
 from swarm.functions.distributions import SITE_DIRECTORIES
 from swarm.functions.imports import identify
 
-__all__: list[str] = []
-
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
 
 

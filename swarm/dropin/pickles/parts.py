@@ -34,8 +34,6 @@ from swarm.errors import ConfigurationError
 if TYPE_CHECKING:
     from swarm.content.call_values import InputFile
 
-__all__: list[str] = []
-
 #: A smaller value costs less to repeat than to upload.
 MIN_PART_BYTES: Final = 8192
 #: A larger part is uploaded even if only one call has it.

@@ -14,8 +14,6 @@ from typing import Any, Final, NamedTuple
 from swarm.dropin.encoding.pickling import Pickler, Reducer, list_hooks, reduce_for_loky, reduce_for_multiprocessing
 from swarm.dropin.pickles.own_modules import is_own
 
-__all__: list[str] = []
-
 _REDUCERS: Final[dict[type, Reducer]] = ForkingPickler._extra_reducers  # type: ignore[attr-defined]
 #: The positions of the iterators in what ``__reduce__`` returns.
 _ITERATORS: Final = (3, 4)

@@ -10,8 +10,6 @@ from swarm.content.scalars import SCALAR_TYPES
 from swarm.dropin.encoding.pickling import Pickler, Reducer, is_definition
 from swarm.dropin.pickles.bulk import BulkPickler
 
-__all__: list[str] = []
-
 #: An earlier pickle of up to this size costs little if a first attempt pickles its objects again.
 _MAX_REPEATED_BYTES: Final = 8000
 _WITHOUT_IDENTITY: Final = SCALAR_TYPES | {bytes, tuple}

@@ -11,8 +11,6 @@ from typing import Any, Final
 from swarm.dropin import reasons
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 
-__all__: list[str] = []
-
 #: What the objects of each module are.
 _SHARED: Final[dict[str, Obstacle]] = {
     "joblib._store_backends": reasons.DISK_CACHE,

@@ -22,8 +22,6 @@ from swarm.dropin.pickles.digests import digest_exact
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global, Snapshot
 
-__all__: list[str] = []
-
 _METHODS: Final = (types.MethodType, types.BuiltinMethodType, types.MethodWrapperType, classmethod, staticmethod)
 #: Sharing one of these matters only if it leads to a mutable object.
 _HOLDERS: Final = (tuple, frozenset, property, types.FunctionType, *_METHODS)

@@ -37,8 +37,6 @@ from swarm.dropin.pickles.own_modules import is_own, list_own_modules
 from swarm.dropin.pickles.restrictions import check_portable, is_own_file
 from swarm.dropin.reasons import NeedsThisMachine
 
-__all__: list[str] = []
-
 #: A function that pickles a value. Its other arguments are those of ``Pickler``.
 Form = Callable[[Any, Mapping[str, object], Callable[[Any], None]], Any]
 

@@ -60,8 +60,6 @@ from swarm.functions.source import is_main_guard, list_assigned
 from swarm.privacy.source import describe_function, describe_strings
 from swarm.privacy.variables import list_words
 
-__all__: list[str] = []
-
 GENERATOR_TYPES: Final = frozenset({"Generator", "Random", "RandomState"})
 _GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"})
 #: With these, code can reach any global of its own module, or of another.

@@ -1,3 +1,1 @@
 """The results, files and output that workers return, and the checks that decide whether an attempt counts."""
-
-__all__: list[str] = []

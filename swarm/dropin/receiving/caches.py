@@ -20,8 +20,6 @@ from swarm.formatting.terminal import escape_line
 from swarm.functions.unshared import SCRATCH_VARIABLE
 from swarm.privacy.names import is_secret_path
 
-__all__: list[str] = []
-
 #: The directory of one library, if it is in a usual place.
 _IN_HOME: Final = re.compile(r"~/(\.cache/|\.local/share/|\.(?!cache\b|config\b|local\b))[^/]+")
 #: tiktoken's cache. Calls have another temporary directory than the program, so they need the variable.

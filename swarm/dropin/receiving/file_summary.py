@@ -21,8 +21,6 @@ from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 
-__all__: list[str] = []
-
 _LIST_NAME: Final = "summary.txt"
 #: A notebook never ends, so it names a few more files after this time, and for each map.
 _NOTICE_INTERVAL_S: Final = 60.0

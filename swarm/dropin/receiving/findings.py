@@ -45,8 +45,6 @@ from swarm.privacy.known import is_dotenv
 from swarm.privacy.names import ENVIRONMENT
 from swarm.privacy.variables import is_login_variable, list_portable
 
-__all__: list[str] = []
-
 #: The program may create a file later, so what an observation means is remembered only for this long.
 _REMEMBERED_S: Final = 5.0
 _MAX_REMEMBERED: Final = 10_000

@@ -47,8 +47,6 @@ from swarm.model import Reason, Status
 from swarm.pool.bundles import Bundle, read_environment
 from swarm.pool.routes import UNREADABLE
 
-__all__: list[str] = []
-
 #: Each stop costs a process, so a function stays here if this many have turned out to be needless.
 _MAX_NEEDLESS_STOPS: Final = 20
 #: Many processes may stop for the same findings at once, but a faulty worker must not repeat a call for ever.

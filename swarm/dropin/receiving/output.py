@@ -24,8 +24,6 @@ from swarm.model import JobId, Reason, Status, TaskId
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 _REPEATED: Final = "a call ran again with different output, which follows"
 _MARK: Final = re.compile(rb"^[0-9]{1,9}\n", re.MULTILINE)
 #: All of a program's pools share its streams.

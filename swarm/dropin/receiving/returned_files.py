@@ -58,8 +58,6 @@ from swarm.process.holders import Holders
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 _MAX_SPOOLED_BYTES: Final = 1_000_000
 #: Enough for the names of about 100,000 outputs of one task.
 _MAX_NAMES_BYTES: Final = 10_000_000

@@ -41,8 +41,6 @@ from swarm.pool.routes import UNREADABLE, LocalRoute, Route
 from swarm.pool.sent_code import SentRoute
 from swarm.privacy.variables import Variables
 
-__all__: list[str] = []
-
 _UNSUPERVISED_NOTICE: Final = (
     "A worker cannot see the files and connections that compiled code uses, so share all that calls need.\n"
     "To see them, it needs task-swarm 0.6.0, Linux 5.3, and permission to use ptrace."

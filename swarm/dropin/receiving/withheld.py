@@ -27,8 +27,6 @@ from swarm.privacy.files import decide_file
 from swarm.privacy.names import CREDENTIALS, KEY, OWN_KEY, check_directory, check_private, is_secret_path
 from swarm.process.reading import LockKeepingPath
 
-__all__: list[str] = []
-
 #: Nobody should be told to send a directory with more files than this for the sake of one.
 _MAX_EXAMINED: Final = 10_000
 

@@ -2,5 +2,3 @@
 
 ``swarm.dropin.recorder`` uses it, and ``docs/reference/resuming.md`` has the rules.
 """
-
-__all__: list[str] = []

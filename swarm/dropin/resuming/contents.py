@@ -12,8 +12,6 @@ from swarm.content.file_uses import TaskUses, Use, list_covering_keys
 from swarm.dropin.resuming.journal import Journal
 from swarm.dropin.resuming.records import MAX_DIGESTED_BYTES, Digested, Identity, identify
 
-__all__: list[str] = []
-
 #: Without ``--resume``, digests may take this long, and this share of the run's time.
 FREE_DIGESTS_S: Final = 0.5
 MAX_TIME_SHARE: Final = 0.03

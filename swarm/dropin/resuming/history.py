@@ -49,8 +49,6 @@ from swarm.dropin.resuming.records import (
     is_own_task,
 )
 
-__all__: list[str] = []
-
 #: The most that the own lane is assumed to append while a worker's append is being recorded.
 _NEARBY_BYTES: Final = 65_536
 _POSITION: Final = operator.attrgetter("position")

@@ -26,8 +26,6 @@ from swarm.process import private_directories, retention
 from swarm.process.locks import lock_for_process
 from swarm.process.retention import UNFINISHED
 
-__all__: list[str] = []
-
 _SUFFIX: Final = ".journal"
 #: A killed program may have written a file for this long after its last record.
 _LAST_WRITE_NS: Final = 10**9

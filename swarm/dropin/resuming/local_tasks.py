@@ -41,8 +41,6 @@ from swarm.dropin.resuming.records import (
 from swarm.formatting.terminal import escape_line
 from swarm.process.open_files import list_writable_files
 
-__all__: list[str] = []
-
 #: A check that takes less is repeated for every submission.
 _CHEAP_S: Final = 0.001
 #: SQLite keeps these beside a database while a process uses it.

@@ -22,8 +22,6 @@ import msgspec
 from swarm.content.file_archive import digest_pieces, read_file
 from swarm.content.file_uses import TaskUses
 
-__all__: list[str] = []
-
 RUN_SHIFT: Final = 40
 #: The authors of changes, other than calls.
 OUTSIDE: Final = -1

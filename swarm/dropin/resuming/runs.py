@@ -44,8 +44,6 @@ from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
 from swarm.privacy.variables import digest_for_commands, digest_portable
 
-__all__: list[str] = []
-
 #: The clock for files lags behind the precise one.
 STARTED_NS: Final = time.time_ns() - 20_000_000
 _DIRECTORY: Final = os.getcwd()

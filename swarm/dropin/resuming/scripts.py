@@ -5,8 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 
-__all__: list[str] = []
-
 
 def identify_script(directory: str, arguments: Sequence[str]) -> str:
     """Return the working directory and the script's path, given the arguments of ``python``."""

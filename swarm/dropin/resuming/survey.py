@@ -30,8 +30,6 @@ from swarm.dropin.resuming.unseen import FILE_CLOCK_NS, iter_changed
 from swarm.errors import ConfigurationError
 from swarm.process.open_files import list_writable_files
 
-__all__: list[str] = []
-
 _INTERVAL_S: Final = 1.0
 #: The listings may take this long besides their share of the run, and longer if calls may have unnamed outputs.
 _FREE_S: Final = 0.05

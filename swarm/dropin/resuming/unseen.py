@@ -19,8 +19,6 @@ from typing import Final
 from swarm.dropin.resuming.records import Record, Witnessed
 from swarm.privacy.names import is_environment
 
-__all__: list[str] = []
-
 #: A search of the working directory ends after this many entries. It begins with the nearest ones.
 _MAX_SEARCHED: Final = 50_000
 #: The clock for files lags behind the precise one.

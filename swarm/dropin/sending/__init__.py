@@ -1,3 +1,1 @@
 """The sending of the code, globals and files that a job's calls need."""
-
-__all__: list[str] = []

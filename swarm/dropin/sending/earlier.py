@@ -31,8 +31,6 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 _TRUSTED_S: Final = 0.5
 _CACHED_RESULTS: Final = 16
 

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from swarm.dropin.sending.samples import Sample
     from swarm.dropin.sending.sender import Sender
 
-__all__: list[str] = []
-
 #: A random result with few possible values differs by chance in up to one of eight calls, so this many must differ.
 _RANDOM_CALLS: Final = 4
 #: A comparison counts as impossible once this many samples have had no result on one of the lanes.

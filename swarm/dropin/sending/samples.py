@@ -32,8 +32,6 @@ from swarm.errors import UnsupportedValue
 from swarm.formatting.paths import show_path
 from swarm.process.open_files import list_open_files
 
-__all__: list[str] = []
-
 _MAX_FILES: Final = 20
 #: The clock for files lags behind the precise one.
 _FILE_CLOCK_NS: Final = 20_000_000

@@ -41,8 +41,6 @@ from swarm.functions.source import ARGUMENT_READERS
 from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.swarms import open_session
 
-__all__: list[str] = []
-
 #: Every call repeats its layers, so larger ones are uploaded once.
 _MAX_INLINE_LAYER_BYTES: Final = 2048
 _NUMBERS: Final = frozenset({bool, float, int})

@@ -28,8 +28,6 @@ from swarm.jobs.runner import Run
 from swarm.privacy.files import Decision, describe_decisions
 from swarm.privacy.known import list_secrets
 
-__all__: list[str] = []
-
 #: Each process keeps the updates in memory. Beyond these limits, calls get a new snapshot, and so new processes.
 _MAX_UPDATED_PATHS: Final = 500
 _MAX_UPDATED_BYTES: Final = 32_000_000

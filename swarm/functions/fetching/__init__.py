@@ -9,5 +9,3 @@ The ``catalogue`` asks the caller and remembers its answers. They count for a ta
 of its calls, so the caller need not track changes. ``predictions`` adds the files of the task's later calls to each
 question. The ``view`` runs in the call's own process, where it records and undoes changes.
 """
-
-__all__: list[str] = []

@@ -16,8 +16,6 @@ from swarm.content.layout import SOCKET_FILE
 from swarm.content.offered_files import MISSING, Answer, Download, Need, Node, Query, hash_name
 from swarm.functions.fetching.predictions import MAX_PREDICTED, predict_paths
 
-__all__: list[str] = []
-
 #: The number of one task's paths that the next task examines in advance.
 _MAX_REPEATED: Final = 200
 #: While a call runs, the files of this many later calls are downloaded.

@@ -21,8 +21,6 @@ from swarm.content.trees import MAX_INPUT_BYTES
 from swarm.functions.fetching.catalogue import Catalogue
 from swarm.functions.file_events import READING, Operation
 
-__all__: list[str] = []
-
 #: Linux follows no more links in one path.
 _MAX_LINKS: Final = 40
 #: Beyond these limits, the files and the originals that the last call has not used are removed.

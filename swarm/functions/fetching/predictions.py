@@ -9,8 +9,6 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-__all__: list[str] = []
-
 #: A call with larger arguments probably has its data among them.
 MAX_ARGUMENT_BYTES: Final = 2000
 MAX_PREDICTED: Final = 500

@@ -25,8 +25,6 @@ from swarm.functions.file_events import UNOBSERVED
 from swarm.functions.inputs import Arguments
 from swarm.functions.view import Stamps, View
 
-__all__: list[str] = []
-
 _MODULE_SUFFIXES: Final = (".py", ".so")
 
 

@@ -20,5 +20,3 @@ to the machine. On an added host, ``fetches`` first provides the files that a sy
 A *fault* is trouble of the host's own that may have damaged a call's files, so the call fails there. ``disks`` and
 ``jobs`` look for two kinds.
 """
-
-__all__: list[str] = []

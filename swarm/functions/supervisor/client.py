@@ -28,9 +28,6 @@ from swarm.functions.supervisor.tracing import Stop, Tracer, install_filter, per
 from swarm.functions.wrappers import get_package
 from swarm.process.platform import set_process_name
 
-__all__: list[str] = []
-
-
 #: A job gets this long to end after its call. It may have just been told to.
 _JOB_GRACE_S: Final = 1.0
 _JOB_INTERVAL_S: Final = 0.02

@@ -14,8 +14,6 @@ from swarm.functions.programs import PYTHON, list_missing_imports, read_script
 from swarm.functions.supervisor.record import Finding, Record
 from swarm.functions.supervisor.surroundings import Surroundings, Zone
 
-__all__: list[str] = []
-
 #: Reading a variable is no system call. This finds ``$NAME``, ``${NAME}``, ``getenv("NAME")`` and the like.
 _VARIABLE: Final = re.compile(r"(?:(?i:env(?:iron)?)(?:\.get)?[\s.(\[{'\"]{1,2}|\$(?!ENV\b)\{?[#!]?)(_*[A-Za-z]\w*)")
 

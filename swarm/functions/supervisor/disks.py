@@ -16,8 +16,6 @@ import time
 from collections.abc import Callable
 from typing import BinaryIO, Final
 
-__all__: list[str] = []
-
 #: A write can fail although a few blocks are left.
 _MIN_FREE_BYTES: Final = 2**20
 _PROBE_BYTES: Final = 2**16

@@ -17,8 +17,6 @@ from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.record import Record, Refused
 from swarm.functions.supervisor.surroundings import Surroundings
 
-__all__: list[str] = []
-
 _OWN_PROCESS: Final = re.compile(r"^/(proc/(thread-)?self|dev(?=/fd/))")
 _ON_LINK_ITSELF: Final = ("link", "mkdir", "rmdir", "symlink", "unlink")
 

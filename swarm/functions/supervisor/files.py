@@ -18,8 +18,6 @@ from swarm.functions.spellings import has_other_spelling
 from swarm.functions.supervisor.record import Finding, Record, Refused
 from swarm.functions.supervisor.surroundings import Surroundings, Zone
 
-__all__: list[str] = []
-
 #: Beyond this, the missing files with one directory and suffix are reported as a pattern.
 _MAX_SIMILAR: Final = 25
 #: The size of the sample of the host's own paths, in each directory such as ``/data/survey``.

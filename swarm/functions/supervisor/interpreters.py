@@ -9,8 +9,6 @@ import struct
 from collections.abc import Iterator
 from typing import Final
 
-__all__: list[str] = []
-
 #: Linux follows this many scripts, and then a program's loader.
 _MAX_INTERPRETERS: Final = 6
 _START_BYTES: Final = 4096

@@ -13,8 +13,6 @@ from typing import Final
 
 from swarm.functions.supervisor.record import list_handles
 
-__all__: list[str] = []
-
 
 class Jobs:
     """The descendants of a process.

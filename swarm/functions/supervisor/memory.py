@@ -8,8 +8,6 @@ import mmap
 import signal
 from typing import Final
 
-__all__: list[str] = []
-
 #: A process sends a request by testing a path that has this prefix, and then a JSON list.
 REQUEST_PREFIX: Final = "/proc/swarm-supervisor/"
 #: The supervisor sends this until a stopped call has ended.

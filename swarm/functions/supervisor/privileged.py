@@ -18,8 +18,6 @@ import tempfile
 import threading
 from typing import Final, NoReturn
 
-__all__: list[str] = []
-
 _CONNECT_TIMEOUT_S: Final = 60.0
 _MAX_DESCRIPTORS: Final = 250
 _SIGNAL_BASE: Final = 128

@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 from swarm.content.environment import MAX_DOUBTS, MAX_OBSERVATIONS, Clearance, Kind, Supervision, hash_finding
 from swarm.functions.supervisor.memory import State
 
-__all__: list[str] = []
-
 #: These only help to explain other findings, so they never stop a call.
 _HINTS: Final = frozenset({Kind.ALL_VARIABLES, Kind.CACHE, Kind.SYSTEM_PROGRAM})
 

@@ -34,8 +34,6 @@ from swarm.functions.supervisor.surroundings import Surroundings
 from swarm.functions.supervisor.system_calls import WRITES, Operand, SystemCall
 from swarm.functions.supervisor.tracing import Stop, Tracer, is_link
 
-__all__: list[str] = []
-
 _AT_FDCWD: Final = -100
 #: The thread has been killed, or its arguments are invalid, so the system call will do nothing.
 _HARMLESS_ERRORS: Final = (errno.ESRCH, errno.EFAULT, errno.ENOENT)

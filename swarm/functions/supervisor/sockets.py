@@ -15,8 +15,6 @@ from swarm.functions.supervisor.record import Finding, Record
 from swarm.functions.supervisor.surroundings import Surroundings, is_machine_service
 from swarm.functions.supervisor.tracing import Stop
 
-__all__: list[str] = []
-
 _DNS_PORT: Final = 53
 _DNS_HEADER_BYTES: Final = 12
 _MAX_ADDRESS_BYTES: Final = 110

@@ -12,8 +12,6 @@ from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import Final
 
-__all__: list[str] = []
-
 # The bits of the mask of statx.
 _MODIFICATION_TIME: Final = 0x40
 _OTHER_TIMES: Final = 0x20 | 0x80 | 0x800

@@ -18,8 +18,6 @@ from swarm.functions.network import is_isolated
 from swarm.functions.unshared import read_mounts
 from swarm.functions.view import View
 
-__all__: list[str] = []
-
 #: The kernel's files, and the system's settings, libraries and state.
 _MACHINE: Final = re.compile(
     r"/(\.[^/]+|dev(?!/shm/)|dev/shm/sem\.[^/]+|etc|proc|run(?!/media/|/user/)|selinux|sys|var/(cache|db|run)"

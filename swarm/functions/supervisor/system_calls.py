@@ -13,8 +13,6 @@ from typing import Final, NamedTuple
 
 from swarm.functions.file_events import UNOBSERVED, Operation
 
-__all__: list[str] = []
-
 IS_ARM: Final = os.uname().machine == "aarch64"
 ARCHITECTURE: Final = 0xC00000B7 if IS_ARM else 0xC000003E
 

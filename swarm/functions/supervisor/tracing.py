@@ -14,8 +14,6 @@ from typing import Final
 
 from swarm.functions.supervisor.system_calls import ARCHITECTURE, BY_NUMBER, IS_ARM
 
-__all__: list[str] = []
-
 _PR_SET_NO_NEW_PRIVS: Final = 38
 _PR_SET_PTRACER: Final = 0x59616D61
 _SYS_SECCOMP: Final = 277 if IS_ARM else 317

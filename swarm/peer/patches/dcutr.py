@@ -15,14 +15,13 @@ from libp2p.abc import IRawConnection
 from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 from libp2p.relay.circuit_v2.dcutr import PROTOCOL_ID, DCUtRProtocol
+from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
 from swarm.net.interfaces import IpAddress, find_source_address, is_public
-from swarm.peer.addresses import AddressRule, Multiaddr, PeerAddress, parse_address
+from swarm.peer.addresses import AddressRule, PeerAddress, parse_address
 from swarm.peer.patches.host import DIAL_ADDRESS_S, get_swarm
 from swarm.peer.patches.tcp import open_tcp_connection
-
-__all__: list[str] = []
 
 log = structlog.get_logger(__name__)
 

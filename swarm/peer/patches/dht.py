@@ -38,8 +38,6 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 
 from swarm.peer.rate_limit import PeerRateLimiter
 
-__all__ = ["KAD_PROTOCOL", "HardenedDht", "build_dht", "speaks_dht"]
-
 #: Kubo's LAN DHT, so that the operator's Kubo can participate. 0.8.1 ignores ``KadDHT(protocol_prefix=…)``.
 KAD_PROTOCOL: Final = "/ipfs/lan/kad/1.0.0"
 #: By default only the first 20 providers are stored, so dead workers would fill a key for 48 hours.

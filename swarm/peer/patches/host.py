@@ -47,22 +47,15 @@ from libp2p.stream_muxer.yamux.yamux import PROTOCOL_ID as YAMUX_PROTOCOL_ID
 from libp2p.stream_muxer.yamux.yamux import Yamux, YamuxStream
 from libp2p.transport.upgrader import TransportUpgrader
 from libp2p.utils.varint import read_varint_prefixed_bytes_limited
+from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
 from swarm.net.interfaces import IpAddress
-from swarm.peer.addresses import Multiaddr
 from swarm.peer.patches.overhead import EagerLock, patch_overhead
 from swarm.peer.patches.peerstore import HardenedPeerStore
 from swarm.peer.patches.tcp import Tcp, patch_tcp
 from swarm.peer.psk import patch_psk
 from swarm.peer.rate_limit import PeerRateLimiter
-
-__all__ = [
-    "Admission",
-    "HardenedSwarm",
-    "build_host",
-    "hang_up",
-]
 
 log = structlog.get_logger(__name__)
 

@@ -27,8 +27,6 @@ from libp2p.stream_muxer.yamux.yamux import FLAG_SYN, TYPE_PING, YAMUX_HEADER_FO
 
 from swarm.peer.patches.peerstore import MAX_RECORD_BYTES
 
-__all__: list[str] = []
-
 #: Enough for a typical message.
 READ_AHEAD_BYTES: Final = 4096
 #: More than the peers in one DHT response.

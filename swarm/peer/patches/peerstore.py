@@ -14,9 +14,7 @@ from typing import Any, Final
 from libp2p.peer.envelope import Envelope
 from libp2p.peer.id import ID
 from libp2p.peer.peerstore import PeerStore
-from multiaddr import Multiaddr  # type: ignore[import-untyped]
-
-__all__ = ["HardenedPeerStore"]
+from multiaddr import Multiaddr
 
 #: A lookup in a large swarm encounters a few hundred peers.
 MAX_PEERS: Final = 4096

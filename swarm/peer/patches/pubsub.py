@@ -29,8 +29,6 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 from swarm.errors import MalformedInput
 from swarm.peer.patches.host import Admission
 
-__all__ = ["MESH_PROTOCOL", "HardenedGossipSub", "HardenedPubsub", "build_pubsub"]
-
 #: From version 1.2, every message costs one IDONTWANT per mesh peer.
 MESH_PROTOCOL: Final = "/meshsub/1.1.0"
 #: The outbound queue per peer. The default of 32 lost 70% of a burst, and a star topology cannot recover them.

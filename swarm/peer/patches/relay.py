@@ -23,11 +23,9 @@ from libp2p.relay.circuit_v2.protocol import PROTOCOL_ID, STOP_PROTOCOL_ID, Circ
 from libp2p.relay.circuit_v2.protocol_buffer import StatusCode
 from libp2p.relay.circuit_v2.resources import RelayLimits
 from libp2p.relay.circuit_v2.transport import CircuitV2Transport
+from multiaddr import Multiaddr
 
-from swarm.peer.addresses import Multiaddr
 from swarm.peer.patches.host import MAX_CONNECTIONS, get_swarm
-
-__all__: list[str] = []
 
 CIRCUIT_S: Final = 30
 #: A hole punch takes about 2 KiB.

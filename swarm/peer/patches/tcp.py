@@ -12,11 +12,10 @@ from libp2p.io.trio import TrioTCPStream
 from libp2p.network.connection.raw_connection import RawConnection
 from libp2p.security.pnet.psk_conn import PskConn
 from libp2p.transport.tcp.tcp import TCP
+from multiaddr import Multiaddr
 
-from swarm.peer.addresses import Multiaddr, PeerAddress, parse_address
+from swarm.peer.addresses import PeerAddress, parse_address
 from swarm.process.portable import list_port_sharing_options
-
-__all__: list[str] = []
 
 
 class Tcp(TCP):

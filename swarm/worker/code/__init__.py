@@ -1,3 +1,1 @@
 """The execution of code that requesters send, for ``--accept-code``."""
-
-__all__: list[str] = []

@@ -34,8 +34,6 @@ from swarm.worker.preparations import get_progress
 from swarm.worker.settings import MIN_BYTES_PER_S
 from swarm.worker.traffic import Traffic
 
-__all__: list[str] = []
-
 #: A command gets this long, and the time that its downloads would take at the lowest bandwidth limit.
 TIMEOUT_S: Final = 1800.0
 #: A workspace is measured whenever the disk has filled by this fraction of the limit, and at this interval.

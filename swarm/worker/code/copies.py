@@ -15,8 +15,6 @@ from swarm.model import Cid
 from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.inputs.cache import InputCache
 
-__all__: list[str] = []
-
 _REMEDY: Final = "raise --max-memory, or use Linux 6.6 or later"
 
 log = structlog.get_logger()

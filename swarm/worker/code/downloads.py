@@ -15,8 +15,6 @@ import trio
 from swarm.net.counted_sockets import count_bytes
 from swarm.net.proxy import find_proxy, proxy_of
 
-__all__: list[str] = []
-
 #: The kernel receives about twice this on each connection before the proxy can count it.
 BUFFER_BYTES: Final = 128 * 1024
 #: With a limit, few connections and small reads keep each download from timing out.

@@ -61,8 +61,6 @@ from swarm.worker.inputs.cache import InputCache, Workspace
 from swarm.worker.inputs.trees import forget_size, record_size
 from swarm.worker.preparations import Preparations, Progress
 
-__all__: list[str] = []
-
 #: For this long, calls fail with the cause of the last failed build instead of repeating it.
 FAILURE_TTL_S: Final = 30.0
 #: A call that has waited this long for a build is released, so that it keeps no core from other jobs.

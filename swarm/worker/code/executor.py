@@ -49,8 +49,6 @@ from swarm.worker.inputs.trees import measure_tree
 from swarm.worker.preparations import Preparations
 from swarm.worker.traffic import Traffic
 
-__all__: list[str] = []
-
 _BUNDLE_NAME: Final = "bundle"
 _SNAPSHOT_NAME: Final = "files"
 #: A pool limits the files. The lock, the directories and the archive's headers need some more.

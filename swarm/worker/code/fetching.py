@@ -30,8 +30,6 @@ from swarm.worker.inputs.download import Download, InputPeers
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.service import MAX_REQUESTS
 
-__all__: list[str] = []
-
 #: The hub reads a whole file before it answers. If the link is lost, the agent ends the worker much sooner.
 _TIMEOUT_S: Final = 3600.0
 _SUCCESS: Final = msgspec.msgpack.encode(Answer())

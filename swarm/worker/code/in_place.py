@@ -21,8 +21,6 @@ from swarm.worker.code.process import GuestProcess
 from swarm.worker.code.pythons import list_runtime
 from swarm.worker.code.relay import RelayCapture
 
-__all__: list[str] = []
-
 
 class Program(msgspec.Struct, frozen=True):
     """The program whose files this host shares.

@@ -32,8 +32,6 @@ from swarm.storage.disk_full import is_out_of_space
 from swarm.worker.code.commands import MEASURE_STEP, build_error
 from swarm.worker.inputs.cache import InputCache, Workspace
 
-__all__: list[str] = []
-
 _ARCHIVE_NAME: Final = "installed"
 _MARKER_FILE: Final = "complete"
 #: The limit on the paths of links and directories, which stay in the worker's own memory until the end.

@@ -56,8 +56,6 @@ from swarm.worker.code.sandbox import (
     list_loader_variables,
 )
 
-__all__: list[str] = []
-
 #: The limit on a sandbox's processes and threads.
 MAX_PROCESSES: Final = 512
 #: More than the largest result takes in any encoding.

@@ -18,8 +18,6 @@ import msgspec
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_project_files, locate_module
 
-__all__: list[str] = []
-
 _DESCRIBE: Final = """import json, os, platform, sys
 print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
 _LIST_TIMEOUT_S: Final = 30.0

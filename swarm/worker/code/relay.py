@@ -30,8 +30,6 @@ from swarm.wire import MAX_REPORT_BYTES
 from swarm.worker.inputs.root import PATIENCE_S, RETRY_S
 from swarm.worker.traffic import Traffic
 
-__all__: list[str] = []
-
 #: A transcript of up to this size, once compressed, is part of the manifest or the report.
 MAX_INLINE_BYTES: Final = 16 * 1024
 LIVE_INTERVAL_S: Final = 1.0

@@ -17,8 +17,6 @@ from typing import Final
 
 from swarm.functions.distributions import normalize_name
 
-__all__: list[str] = []
-
 #: Enough for 300,000 files. The records are read into the worker's own memory.
 _MAX_RECORDS_BYTES: Final = 40_000_000
 _SITE: Final = r"lib/[^/]+/site-packages"

@@ -19,8 +19,6 @@ from swarm.errors import ConfigurationError
 from swarm.process.platform import list_gpu_devices
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
-__all__: list[str] = []
-
 #: The values of ``--grant`` that are not directories.
 NETWORK: Final = "network"
 GPU: Final = "gpu"

@@ -2,5 +2,3 @@
 
 It may import the lower layers, except ``swarm.peer``, which ``swarm.worker.p2p`` connects to it.
 """
-
-__all__: list[str] = []

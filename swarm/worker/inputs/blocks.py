@@ -15,8 +15,6 @@ from swarm.content.walk import MAX_DAG_BLOCKS
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 #: Switching to a thread costs more than copying a small leaf.
 _COPIED_LEAVES: Final = 64
 

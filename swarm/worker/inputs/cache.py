@@ -42,8 +42,6 @@ from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot
 from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree, recall_size
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: The failure reason for an input that a function has changed.

@@ -32,8 +32,6 @@ from swarm.worker.inputs.root import RootSource
 from swarm.worker.preparations import get_progress
 from swarm.worker.traffic import Traffic
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 #: A smaller input comes from the root alone, because asking every peer would cost more.

@@ -15,8 +15,6 @@ from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
 from swarm.model import Cid, RefusalCode, TaskId
 from swarm.protocol.inputs import PERMIT_TTL_S, Permit
 
-__all__: list[str] = []
-
 #: Long enough for a root to restart. After that, the task is released.
 PATIENCE_S: Final = 30.0
 RETRY_S: Final = 1.0

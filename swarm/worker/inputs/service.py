@@ -30,8 +30,6 @@ from swarm.worker.outbox.storage import Storage
 from swarm.worker.preparations import Preparations, Progress
 from swarm.worker.traffic import Traffic
 
-__all__: list[str] = []
-
 INPUTS_DIRECTORY: Final = "inputs"
 MAX_APPROVALS: Final = 1_000
 #: It leaves connections for uploads, and the HTTP client's cost per request grows with the size of its pool.

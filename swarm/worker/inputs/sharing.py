@@ -12,8 +12,6 @@ from swarm.model import Cid
 from swarm.protocol.inputs import Availability, Permit, is_valid_permit
 from swarm.worker.inputs.blocks import BlockFile
 
-__all__: list[str] = []
-
 #: More than a worker has connections. An evicted peer presents its permit again before its next request.
 MAX_PEERS: Final = 1_024
 

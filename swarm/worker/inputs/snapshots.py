@@ -18,8 +18,6 @@ from swarm.content.trees import measure_member
 from swarm.errors import MalformedInput
 from swarm.model import Cid
 
-__all__: list[str] = []
-
 
 class _Segment(NamedTuple):
     """Some consecutive entries.

@@ -13,8 +13,6 @@ from swarm.content.cid import LEAF_BYTES
 from swarm.content.trees import Member, measure_member, read_members
 from swarm.worker.inputs.snapshots import Snapshot
 
-__all__: list[str] = []
-
 _SIZE_FILE: Final = ".size"
 #: Checking this many members takes a few milliseconds, so it is done for every call.
 MAX_ALWAYS_CHECKED: Final = 1_000

@@ -19,8 +19,6 @@ from swarm.worker.leasing.demand import LOOKAHEAD_S, Demand
 from swarm.worker.leasing.offers import OfferQueue
 from swarm.worker.leasing.sequence import InFlightPoll
 
-__all__: list[str] = []
-
 #: A poll costs as much as several pages, so a worker with enough tasks waits between polls: this long per task that
 #: it finished in the last second, up to a maximum that is well within ``demand.LOOKAHEAD_S``.
 BATCH_WAIT_PER_TASK_S: Final = 0.004

@@ -12,8 +12,6 @@ from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello
 from swarm.wire.workers import Stall
 
-__all__: list[str] = []
-
 #: The minimum interval between changes of the boot ID. A worker takes a new ID when the root has seen another of its
 #: boots, usually through a delayed poll. Without a limit, two machines that share an identity would keep revoking each
 #: other's leases.

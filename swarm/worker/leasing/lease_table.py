@@ -19,8 +19,6 @@ from swarm.wire import MAX_SLOTS
 from swarm.worker.leasing.effects import Effect, Entry, Settled, Shelved, Stop, StopReason, Verdict
 from swarm.worker.leasing.reports import ReportQueue, is_push_back
 
-__all__ = ["Lease", "Stage"]
-
 #: The most leases that one poll can list. Uploads occupy no slot, so the number of slots does not bound the leases.
 MAX_HELD: Final = 2 * MAX_SLOTS
 #: A lease is renewed after this fraction of its duration.

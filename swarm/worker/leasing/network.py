@@ -9,8 +9,6 @@ import attrs
 from swarm.protocol.poll import PollRequest, PollResponse
 from swarm.wire.network import Arrivals, Peers, Transports
 
-__all__: list[str] = []
-
 #: The weight of the latest poll in the smoothed round trip.
 ROUND_TRIP_WEIGHT: Final = 0.25
 #: The root allows every worker this much, so a shorter round trip does not call for a poll of its own.

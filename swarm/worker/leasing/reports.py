@@ -16,8 +16,6 @@ from swarm.wire import MAX_POLL_BYTES, MAX_SLOTS, ErrorBody, encode
 from swarm.worker.leasing.effects import Entry, Settled, Verdict
 from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S
 
-__all__ = ["MALFORMED", "STALE", "TRANSIENT", "Report"]
-
 #: Temporary errors. The report is retried with backoff.
 TRANSIENT: Final = frozenset(
     {

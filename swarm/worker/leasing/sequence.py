@@ -14,8 +14,6 @@ from swarm.protocol.poll import PollRequest
 from swarm.wire import MAX_INT, ErrorBody
 from swarm.worker.leasing.reports import Report
 
-__all__: list[str] = []
-
 #: The number of polls whose send time is retained. A pushed grant refers to the current poll or the previous one.
 SEND_TIME_HISTORY: Final = 4
 

@@ -51,8 +51,6 @@ from swarm.worker.leasing.reports import MALFORMED, MAX_RETRY_DELAY_S, RETRY_DEL
 from swarm.worker.leasing.sequence import InFlightPoll, PollSequence
 from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S, Throttle
 
-__all__ = ["HEARTBEAT_S", "Lease", "Stage", "StateMachine"]
-
 #: The heartbeat: the longest interval between polls.
 HEARTBEAT_S: Final = 10.0
 #: Roots publish at least every 10 s. Gossip counts as down after three missed messages.

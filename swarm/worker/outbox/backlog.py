@@ -10,8 +10,6 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
-__all__: list[str] = []
-
 #: More results than this within ``WINDOW_S`` are a backlog. One site at the default rate limit stays below it.
 MAX_RESULTS: Final = 10
 WINDOW_S: Final = 2.0

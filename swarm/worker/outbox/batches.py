@@ -14,8 +14,6 @@ import trio
 
 from swarm.errors import SwarmError
 
-__all__ = ["Batches"]
-
 T = TypeVar("T")
 
 

@@ -18,8 +18,6 @@ from swarm.process.portable import OPEN_WITHOUT_WAITING
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 from swarm.worker.outbox.storage import PIECE_BYTES, Storage
 
-__all__: list[str] = []
-
 _NO_ROOM_HINT: Final = "free some disk space on the worker, or raise its --max-disk"
 
 

@@ -31,8 +31,6 @@ from swarm.storage.disk_full import translate_disk_full
 from swarm.wire import decode, encode
 from swarm.worker.outbox.records import JournalRecord, State
 
-__all__ = ["Journal", "open_journal"]
-
 log = structlog.get_logger()
 
 #: A file with a newer schema is rejected.

@@ -30,8 +30,6 @@ from swarm.protocol.poll import CompletionProof, Done, Failed, Grant
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.block_sender import (
     FIRST_WAIT_S,
-    HOLD_IPFS,
-    LAST_WAIT_S,
     BlockSender,
     Key,
     PutBlocks,
@@ -44,8 +42,6 @@ from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file
 from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.wake import Wake
-
-__all__ = ["HOLD_IPFS", "LAST_WAIT_S", "Hooks", "JournalProtocol", "PutBlocks", "Uploads", "referenced_cids"]
 
 _EMPTY_BLOCK: Final = compress_file(b"")[0]
 

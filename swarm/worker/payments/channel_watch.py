@@ -19,8 +19,6 @@ from swarm.eth.chain_reader import display_node_url, open_chain_reader
 from swarm.eth.vouchers import Channel
 from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
 
-__all__ = ["ChannelStatus", "check_channel", "pause_s", "watch_channel"]
-
 log = structlog.get_logger()
 
 #: The number of checks per exit delay, within the interval limits below.

@@ -16,8 +16,6 @@ from swarm.eth.chain_reader import display_node_url, open_chain_reader
 from swarm.model import Wei
 from swarm.worker.payments.voucher_checks import Account
 
-__all__: list[str] = []
-
 log = structlog.get_logger()
 
 INTERVAL_S: Final = 60.0

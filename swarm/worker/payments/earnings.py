@@ -26,8 +26,6 @@ from swarm.wire import EthereumSettings
 from swarm.worker.payments.voucher_checks import Account, Expected, Objection, VerifiedVoucher, check_voucher
 from swarm.worker.payments.voucher_store import open_voucher_store
 
-__all__ = ["Earnings", "VoucherStoreProtocol", "account_of", "open_earnings"]
-
 log = structlog.get_logger()
 
 #: Few tasks are funded this often.

@@ -13,8 +13,6 @@ from swarm.protocol.poll import CompletionProof, Grant
 from swarm.protocol.receipts import sign_completion
 from swarm.wire import Completion
 
-__all__ = ["prove"]
-
 #: The first signature imports this module, along with the elliptic curve libraries.
 SLOW_IMPORT: Final = "eth_utils.address"
 

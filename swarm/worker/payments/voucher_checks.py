@@ -26,8 +26,6 @@ from swarm.eth.vouchers import (
 from swarm.model import Address, Cid, TaskId, Wei
 from swarm.protocol.poll import SignedVoucher
 
-__all__ = ["Account", "Expected", "Objection", "VerifiedVoucher", "check_voucher"]
-
 _EMPTY_CHANNEL: Final = (0, EMPTY_TASKS_ROOT)
 
 

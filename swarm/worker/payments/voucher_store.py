@@ -27,16 +27,6 @@ from swarm.storage import sqlite_file
 from swarm.storage.disk_full import translate_disk_full
 from swarm.worker.payments.voucher_checks import Account, Expected, VerifiedVoucher
 
-__all__ = [
-    "VOUCHERS_FILE",
-    "StoredAccount",
-    "StoredVoucher",
-    "VoucherStore",
-    "open_voucher_store",
-    "read_unpaid",
-    "read_voucher_store",
-]
-
 VOUCHERS_FILE: Final = "vouchers.db"
 #: A file with a newer schema is rejected.
 SCHEMA_VERSION: Final = 1

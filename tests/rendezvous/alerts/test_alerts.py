@@ -21,8 +21,8 @@ from structlog.testing import capture_logs
 
 from harness.api import ApiHarness, Worker, full_disk, running_api
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.alerts import Alert, Alerts
 from rendezvous.alerts import watch as watch_module
+from rendezvous.alerts.board import Alert, Alerts
 from rendezvous.alerts.watch import (
     BLOCKED,
     EXECUTOR_ERRORS,

@@ -19,7 +19,7 @@ from aiohttp.test_utils import TestServer
 
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.alerts import Alert
+from rendezvous.alerts.board import Alert
 from rendezvous.alerts.webhook import Webhook
 from rendezvous.cli import run
 

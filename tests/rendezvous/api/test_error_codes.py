@@ -20,7 +20,8 @@ from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.models.admin_ops import SetAntiAffinity
 from rendezvous.ledger.models.ops import HoldHost, SetHostPace
 from rendezvous.policy import affinity, quarantine
-from rendezvous.policy.hours import Hours, parse_hours
+from rendezvous.policy.hours import parse_hours
+from swarm.formatting.hours import Hours
 from swarm.wire import Hello, NewTask
 
 HOST = "site.example"

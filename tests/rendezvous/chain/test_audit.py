@@ -27,6 +27,7 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.money.ops import Intent, IntentKind, IntentState
+from rendezvous.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TaskId
@@ -234,11 +235,11 @@ async def test_audit_continues_from_its_checkpoint_after_an_error_and_after_a_re
 @pytest.mark.parametrize(
     ("read", "index"),
     [
-        (lambda reader: reader.sent_transactions(ROOT), "sqlite_autoindex_"),
-        (lambda reader: reader.carried_intents(ROOT, [1, 2, 3]), "intents_of_transaction"),
-        (lambda reader: reader.unconfirmed_intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
-        (lambda reader: reader.intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
-        (lambda reader: reader.channel(ROOT, ALICE.address), "PRIMARY KEY (payer=? AND payee=?)"),
+        (lambda reader: MoneyReader(reader).sent_transactions(ROOT), "sqlite_autoindex_"),
+        (lambda reader: MoneyReader(reader).carried_intents(ROOT, [1, 2, 3]), "intents_of_transaction"),
+        (lambda reader: MoneyReader(reader).unconfirmed_intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
+        (lambda reader: MoneyReader(reader).intents(ROOT, after=5), "INTEGER PRIMARY KEY (rowid>?)"),
+        (lambda reader: MoneyReader(reader).channel(ROOT, ALICE.address), "PRIMARY KEY (payer=? AND payee=?)"),
     ],
 )
 async def test_audit_queries_use_indexes(read: Callable[[LedgerReader], Any], index: str, tmp_path: Path) -> None:

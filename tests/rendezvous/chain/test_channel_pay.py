@@ -12,6 +12,7 @@ from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconci
 from harness.services.hardhat import Chain, Hardhat
 from rendezvous.cli import run
 from rendezvous.money.ops import IntentKind, IntentState
+from rendezvous.money.reader import MoneyReader
 from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import redeem_data
 from tests.rendezvous.chain.test_channels import covered, key_of, reverts_with, send, submit, voucher_of, work
@@ -64,7 +65,7 @@ async def test_wallet_shows_locked_collateral(
     await world.claim_key()
     work(world, 3)
     await covered(world)
-    (channel,) = world.reader.all_channels(world.signer.address)
+    (channel,) = MoneyReader(world.reader).all_channels(world.signer.address)
     assert channel.locked_wei >= 3 * REWARD
 
     assert run(["wallet", "show", *command[2:]]) == 0

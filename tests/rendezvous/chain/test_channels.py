@@ -18,6 +18,7 @@ from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Rpc
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.money.ops import AddIntent, IntentKind, IntentState
+from rendezvous.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer
@@ -36,7 +37,7 @@ def work(world: PayWorld, count: int = 1, who: WorkerRef = ALICE) -> list[TaskId
 
 def voucher_of(world: PayWorld, since_wei: int = 0, who: WorkerRef = ALICE) -> tuple[Voucher, bytes]:
     """Return the voucher and signature that the root would issue now."""
-    page = world.reader.vouchers_since(world.signer.address, who.address, since_wei=since_wei)
+    page = MoneyReader(world.reader).vouchers_since(world.signer.address, who.address, since_wei=since_wei)
     assert page is not None
     voucher = Voucher(
         requester=world.signer.address,
@@ -131,7 +132,7 @@ async def test_third_party_redemption_marks_tasks_paid(world: PayWorld) -> None:
     await world.run_until_final()
     await world.follow()
     assert all(world.view(task).paid for task in completed)
-    row = world.reader.channel(world.signer.address, ALICE.address)
+    row = MoneyReader(world.reader).channel(world.signer.address, ALICE.address)
     assert row is not None
     assert (row.settled_wei, row.locked_wei) == (channel.settled_wei, channel.locked_wei)
     await assert_reconciled(world)
@@ -254,7 +255,7 @@ async def test_worker_can_redeem_during_exit_and_root_reclaims_rest(world: PayWo
     voucher, signature = voucher_of(world)
     request_exit(world)
     await covered(world)
-    row = world.reader.channel(world.signer.address, ALICE.address)
+    row = MoneyReader(world.reader).channel(world.signer.address, ALICE.address)
     assert row is not None
     assert row.exit_at
     closing = world.intents()[-1]
@@ -333,7 +334,7 @@ async def test_funding_cancels_pending_exit(world: PayWorld) -> None:
     for number in range(12):  # enough work to trigger a top-up
         world.run_task(content=bytes([number]))
     await covered(world)
-    row = world.reader.channel(world.signer.address, ALICE.address)
+    row = MoneyReader(world.reader).channel(world.signer.address, ALICE.address)
     assert row is not None
     assert row.exit_at is None
     await pass_time(world, EXIT_DELAY_S + 120)
@@ -362,7 +363,7 @@ async def test_worker_is_still_paid_after_releasing_collateral(world: PayWorld) 
 
 
 def voucher_count(world: PayWorld) -> int:
-    row = world.reader.channel(world.signer.address, ALICE.address)
+    row = MoneyReader(world.reader).channel(world.signer.address, ALICE.address)
     assert row is not None
     return row.covered
 
@@ -379,7 +380,7 @@ async def test_earnings_during_pending_funding_are_covered_by_next(world: PayWor
     await world.follow()  # the outbox has not finalised the funding, so no top-up is queued yet
     await covered(world)
     await covered(world)
-    row = world.reader.channel(world.signer.address, ALICE.address)
+    row = MoneyReader(world.reader).channel(world.signer.address, ALICE.address)
     assert row is not None
     assert row.covered == 30
     assert (await world.channel(ALICE.address)).locked_wei >= 30 * REWARD

@@ -23,7 +23,8 @@ from rendezvous.cli import run
 from rendezvous.commands.base import apply
 from rendezvous.commands.ledger import existing_ledger
 from rendezvous.directory import ContractFile, find_directory
-from rendezvous.ledger.cluster.registry import RootInfo, register, unregister
+from rendezvous.ledger.cluster.registry import register, unregister
+from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.money.ops import ClaimSender
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings

@@ -30,6 +30,7 @@ from rendezvous.money.ops import (
     RetryParked,
     SenderHeld,
 )
+from rendezvous.money.reader import MoneyReader
 from swarm.errors import RpcUnreachable
 from swarm.eth import calldata
 from swarm.eth.vouchers import chain_task_id
@@ -189,7 +190,7 @@ async def test_dropped_transaction_is_sent_again_unchanged(chain: Chain, world: 
     world.submit_one(reward_wei=REWARD)
     await world.rounds()
     (first,) = flaky_rpc.sent
-    (transaction,) = world.reader.backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
+    (transaction,) = MoneyReader(world.reader).backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
     assert await chain.rpc.call("hardhat_dropTransaction", transaction.attempts[0].hash)
     await world.rounds()
     assert flaky_rpc.sent == [first, first]
@@ -246,13 +247,13 @@ async def test_stuck_transaction_gets_higher_fees_at_the_same_nonce(chain: Chain
     await chain.automine(False)
     world.submit_one(reward_wei=REWARD)
     await world.rounds()
-    (before,) = world.reader.backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
+    (before,) = MoneyReader(world.reader).backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
     expensive = before.attempts[0].max_fee_wei + 10**9
     for _ in range(3):
         await chain.rpc.call("hardhat_setNextBlockBaseFeePerGas", hex(expensive))
         await chain.mine()
     await world.rounds()
-    (after,) = world.reader.backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
+    (after,) = MoneyReader(world.reader).backlog(chain.signer.address, now=world.now).transactions  # type: ignore[union-attr]
     old, new = after.attempts
     assert after.nonce == before.nonce
     assert new.max_fee_wei * 8 >= old.max_fee_wei * 9
@@ -563,7 +564,7 @@ async def test_lagging_node_does_not_change_outcomes(chain: Chain, world: PayWor
         world.now += 5
     assert world.view(task).on_chain is not None
     assert ChainAlertCode.SENDER_STOPPED not in world.condition_codes
-    assert world.reader.sender(chain.signer.address).stopped is None  # type: ignore[union-attr]
+    assert MoneyReader(world.reader).sender(chain.signer.address).stopped is None  # type: ignore[union-attr]
 
     early = hex(await chain.head() - 4)
 

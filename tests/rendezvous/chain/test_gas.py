@@ -26,6 +26,7 @@ from rendezvous.money import reader
 from rendezvous.money.gas import DAY_S
 from rendezvous.money.headroom import read_job_hold
 from rendezvous.money.ops import IntentKind, IntentState, RequireLimits
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import raw_cid
 from swarm.errors import RpcUnreachable
 from swarm.eth.amounts import parse_wei
@@ -551,7 +552,7 @@ async def test_short_wallet_pays_every_checked_result(root: Root, settle: Settle
         if settle is Settle.TASK:
             assert root.chain.ether(payee.address) == len(results) * REWARD
         else:
-            owed_wei = world.reader.channel(ROOT, payee.address).owed_wei
+            owed_wei = MoneyReader(world.reader).channel(ROOT, payee.address).owed_wei
             assert root.chain.channel(ROOT, payee.address).locked_wei >= owed_wei == len(results) * REWARD
     details = [view.detail for task in tasks if (view := world.task(task)).status == Status.COMPLETED]
     assert None in details

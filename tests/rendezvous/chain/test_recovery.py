@@ -18,6 +18,7 @@ from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
+from rendezvous.money.reader import MoneyReader
 from rendezvous.policy.recovery import MAX_GRACE_S
 from tests.rendezvous.chain.test_edges import send_foreign
 
@@ -97,7 +98,7 @@ async def test_transaction_that_outlasts_a_recovery_needs_no_wallet_resume(
     world.apply(AdvanceRecovery())
     world.now += MEMPOOL_WAIT_S
     await finish_recovery()
-    assert world.reader.sender(chain.signer.address).stopped is None
+    assert MoneyReader(world.reader).sender(chain.signer.address).stopped is None
     if signs_meanwhile:
         world.submit_one(reward_wei=REWARD)
         await world.rounds()
@@ -106,8 +107,8 @@ async def test_transaction_that_outlasts_a_recovery_needs_no_wallet_resume(
     assert await NonceChecker(WorldLedger(world), chain.rpc, chain.signer.address).check()
     await finish_recovery()
 
-    assert world.reader.sender(chain.signer.address).stopped is None
-    assert world.reader.recovery_state().cause == Cause.LATE_TRANSACTION
+    assert MoneyReader(world.reader).sender(chain.signer.address).stopped is None
+    assert MoneyReader(world.reader).recovery_state().cause == Cause.LATE_TRANSACTION
 
 
 async def test_parked_intents_are_tried_again_after_wallet_retry(

@@ -14,10 +14,11 @@ from harness.ledger import NOOP, new_task
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, ProcessPoll, Submit
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import raw_cid
 
 ROOT = address_of("root")
@@ -64,7 +65,7 @@ class Root:
 
     async def epoch(self) -> int:
         """Return the number of times that the key has been claimed."""
-        sender = await self.ledger.read(lambda reader: reader.sender(ROOT))
+        sender = await self.ledger.read(lambda reader: MoneyReader(reader).sender(ROOT))
         assert sender is not None
         return sender.epoch
 

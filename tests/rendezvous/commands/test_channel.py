@@ -15,6 +15,7 @@ from harness.terminal import COLUMNS, read_screen
 from rendezvous.cli import run
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, IntentKind, SeeChannels
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import raw_cid
 from swarm.model import Settle, Status
 
@@ -46,7 +47,7 @@ def channel(world: World, *arguments: str) -> int:
 
 
 def closing(world: World) -> list[str | None]:
-    return [intent.payee for intent in world.reader.intents(PAYER) if intent.kind is IntentKind.EXIT]
+    return [intent.payee for intent in MoneyReader(world.reader).intents(PAYER) if intent.kind is IntentKind.EXIT]
 
 
 def test_list_shows_channel_balances(world: World, capsys: pytest.CaptureFixture[str]) -> None:
@@ -88,7 +89,7 @@ def test_closing_channel_is_not_closed_again(world: World, capsys: pytest.Captur
     assert closing(world) == []
     assert channel(world, "list") == 0
     assert "closes after 1970-01-24" in capsys.readouterr().out
-    finishing = [intent for intent in world.reader.intents(PAYER) if intent.kind is IntentKind.CLOSE]
+    finishing = [intent for intent in MoneyReader(world.reader).intents(PAYER) if intent.kind is IntentKind.CLOSE]
     assert [intent.not_before for intent in finishing] == [2_000_060.0]
 
 

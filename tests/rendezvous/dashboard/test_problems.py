@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from rendezvous.alerts import Alert
+from rendezvous.alerts.board import Alert
 from rendezvous.dashboard import problems
 from rendezvous.policy.pauses import Pause, Scope
 

@@ -16,9 +16,11 @@ from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.cli import run
 from rendezvous.directory import open_directory
 from rendezvous.ledger.backup import COUNTER_GAP
-from rendezvous.ledger.cluster.registry import RootInfo, register
+from rendezvous.ledger.cluster.registry import register
+from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.money.ops import ClaimSender
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.report import ResumePaidWork
 from rendezvous.policy.recovery import MAX_GRACE_S
 from swarm.model import Settle, Status
@@ -108,7 +110,7 @@ def test_restored_root_without_key_attributes_debt_to_last_payer(world: World, d
     assert world.apply(ResumePaidWork(who="operator", max_wei=5)) is None
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease)
-    owed = {payer: world.reader.channel(payer, ALICE.address) for payer in (first, last)}
+    owed = {payer: MoneyReader(world.reader).channel(payer, ALICE.address) for payer in (first, last)}
     assert {payer: channel.owed_wei for payer, channel in owed.items() if channel is not None} == {last: 5}
 
 

@@ -16,7 +16,8 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger import admin
-from rendezvous.ledger.ledger import Ledger, LedgerClock, open_ledger
+from rendezvous.ledger.cluster.clock import LedgerClock
+from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     Cancel,

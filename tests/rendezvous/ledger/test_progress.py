@@ -9,7 +9,7 @@ from itertools import pairwise
 import pytest
 
 from harness.ledger import ALICE, START, World, new_task
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.ledger.sampler import sample_progress
 from swarm.formatting.forecast import Forecast, Sample

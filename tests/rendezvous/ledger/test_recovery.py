@@ -21,6 +21,7 @@ from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitState
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
 from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.escrow import Funding
 from rendezvous.money.recovery.events import ChainEvent, ImportEvents
 from rendezvous.money.recovery.report import ReleaseUnknown, ResumePaidWork, Rewards
@@ -85,7 +86,7 @@ class Restorable(World):
             pass
 
     def report(self) -> Any:
-        return self.reader.recovery_report(now=self.now)
+        return MoneyReader(self.reader).recovery_report(now=self.now)
 
     def count_rewards(self) -> dict[str, float]:
         """Count the rewards that the ledger has paid or owes, by payee."""
@@ -228,7 +229,10 @@ def test_job_submitted_after_the_backup_is_paid_from_its_owners_allowance(world:
     world.work(ALICE, want=2)
     world.restore()
     world.send_statement(ALICE)
-    assert (world.count_rewards(), world.reader.allowance("owner").spent_wei) == ({ALICE.address: 2}, 2 * REWARD)
+    assert (world.count_rewards(), MoneyReader(world.reader).allowance("owner").spent_wei) == (
+        {ALICE.address: 2},
+        2 * REWARD,
+    )
 
 
 def test_tasks_under_an_adopted_voucher_become_paid(world: Restorable) -> None:
@@ -242,7 +246,7 @@ def test_tasks_under_an_adopted_voucher_become_paid(world: Restorable) -> None:
     settled = ChannelSeen(payee=ALICE.address, locked_wei=0, settled_wei=2 * REWARD)
     world.apply(SeeChannels(payer=PAYER, number=5, seen=(settled,)))
     assert all(world.task(task).paid for task in tasks)
-    assert (world.report().unexplained, world.reader.count_tasks(PAYER)) == ({}, {ALICE.address: 2})
+    assert (world.report().unexplained, MoneyReader(world.reader).count_tasks(PAYER)) == ({}, {ALICE.address: 2})
 
 
 @both_modes
@@ -409,7 +413,7 @@ def test_amount_adopted_from_the_chain_continues_the_workers_hash_chain(world: R
     settled = ChannelSeen(payee=ALICE.address, locked_wei=0, settled_wei=REWARD)
     world.apply(SeeChannels(payer=PAYER, number=5, seen=(settled,)))
     adopt(world, REWARD, b"\x05" * 32)
-    channel = world.reader.channel(PAYER, ALICE.address)
+    channel = MoneyReader(world.reader).channel(PAYER, ALICE.address)
     assert (channel.owed_wei, channel.tasks_root) == (REWARD, b"\x05" * 32)
 
 

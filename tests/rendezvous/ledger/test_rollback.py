@@ -17,6 +17,7 @@ from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.ledger.rollback import CheckMark, CheckNonce, CheckVoucher
 from rendezvous.ledger.timeline import SEGMENT_S, Mark
 from rendezvous.money.ops import RESTORED, ChannelSeen, ClaimSender, SeeChannels
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.events import ImportEvents
 from rendezvous.money.recovery.report import KEY_SHARED
 from rendezvous.policy.recovery import MAX_GRACE_S
@@ -54,7 +55,7 @@ class Root(World):
         self.apply(ClaimSender(address=PAYER, holder="root", nonce=0, **terms))
 
     def finish_recovery(self, *, next_nonce: int, pending_nonce: int = 0) -> None:
-        read_to = self.reader.recovery_state().read_to
+        read_to = MoneyReader(self.reader).recovery_state().read_to
         nonces = {"next_nonce": next_nonce, "pending_nonce": pending_nonce}
         self.apply(ImportEvents(payer=PAYER, events=(), known_up_to=0, after=read_to, read_to=1, **nonces))
         self.poll(BOB)
@@ -92,7 +93,7 @@ def test_lost_mark_starts_one_recovery_however_far_the_ledger_has_advanced(
     for _ in range(2):
         root.apply(CheckMark(mark=lost))
     assert root.list_recoveries() == ["found a mark that the ledger does not know"]
-    assert root.reader.recovery_state().backup_at == copied_at
+    assert MoneyReader(root.reader).recovery_state().backup_at == copied_at
     assert root.claim(BOB) == []
     root.now += MAX_GRACE_S
     assert root.claim(BOB)[0].fence > lease.fence
@@ -178,12 +179,15 @@ def test_unknown_nonce_keeps_signing_stopped_until_a_mark_shows_that_it_was_the_
     root.put_back(copy)
 
     root.apply_group(CheckNonce(payer=PAYER, nonce=1), CheckNonce(payer=PAYER, nonce=2))
-    assert root.reader.sender(PAYER).stopped == RESTORED
+    assert MoneyReader(root.reader).sender(PAYER).stopped == RESTORED
     root.finish_recovery(next_nonce=2)
-    assert root.reader.sender(PAYER).stopped == KEY_SHARED
+    assert MoneyReader(root.reader).sender(PAYER).stopped == KEY_SHARED
 
     root.apply_group(CheckMark(mark=lost), CheckNonce(payer=PAYER, nonce=2), AdvanceRecovery())
-    assert (root.reader.sender(PAYER).stopped, root.reader.recovery_state().cause) == (None, Cause.MARK)
+    assert (MoneyReader(root.reader).sender(PAYER).stopped, MoneyReader(root.reader).recovery_state().cause) == (
+        None,
+        Cause.MARK,
+    )
     assert root.list_recoveries() == ["found a nonce that the ledger does not know"]
 
 
@@ -199,10 +203,13 @@ def test_only_transactions_that_were_pending_during_a_rollback_count_as_lost(
     root.finish_recovery(next_nonce=1, pending_nonce=3)
 
     root.apply(CheckNonce(payer=PAYER, nonce=nonce))
-    assert root.reader.sender(PAYER).stopped == RESTORED
+    assert MoneyReader(root.reader).sender(PAYER).stopped == RESTORED
     root.finish_recovery(next_nonce=nonce)
 
-    assert (root.reader.recovery_state().cause, root.reader.sender(PAYER).stopped) == (cause, stopped)
+    assert (MoneyReader(root.reader).recovery_state().cause, MoneyReader(root.reader).sender(PAYER).stopped) == (
+        cause,
+        stopped,
+    )
 
 
 def test_voucher_starts_another_recovery_only_if_it_was_signed_after_the_last(root: Root) -> None:

@@ -15,6 +15,7 @@ from rendezvous.ledger.models.admin_ops import AllowanceView, PutKey, SetAllowan
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ClaimSender, Deferred, ItemOutcome, RetryParked, Sender, Verdict, WriteJournal
+from rendezvous.money.reader import MoneyReader
 from swarm.model import Refusal, RefusalCode, Role, Settle, Status
 
 PAYER = "0x" + "9" * 40
@@ -240,7 +241,7 @@ def park_funding(world: World) -> Sender:
             anchor_number=0, anchor_hash="0x", balance_wei=0,
         )
     )  # fmt: skip
-    (number,) = [intent.n for intent in world.reader.intents(PAYER) if intent.kind == "create"]
+    (number,) = [intent.n for intent in MoneyReader(world.reader).intents(PAYER) if intent.kind == "create"]
     failure = Deferred(outcomes=(ItemOutcome(n=number, verdict=Verdict.NAMED, note="no"),))
     for _ in range(3):
         world.apply(WriteJournal(address=PAYER, epoch=sender.epoch, entries=(failure,)))

@@ -16,6 +16,7 @@ from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.channels import ChannelRow
 from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, Intent, IntentKind, IntentState, SeeChannels
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import parse_cid, raw_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Refusal, Settle, Status, TaskId
@@ -43,7 +44,7 @@ def do_task(world: World, who: Any = ALICE, content: bytes = b"result") -> TaskI
 
 
 def channel(world: World, who: Any = ALICE) -> ChannelRow:
-    found = world.reader.channel(PAYER, who.address)
+    found = MoneyReader(world.reader).channel(PAYER, who.address)
     assert found is not None
     return found
 
@@ -55,7 +56,7 @@ def observe(world: World, *, locked: int, settled: int = 0, number: int = 1, who
 
 
 def intents(world: World) -> list[Intent]:
-    return world.reader.intents(PAYER)
+    return MoneyReader(world.reader).intents(PAYER)
 
 
 def set_funding_state(world: World, state: IntentState = IntentState.DONE) -> None:
@@ -82,25 +83,25 @@ def test_accepted_task_creates_voucher_and_funding_atomically(world: World) -> N
     assert world.task(task).accepted
     assert world.task(task).on_chain is None
     # Vouchers are never signed above the collateral.
-    assert world.reader.vouchers_since(PAYER, ALICE.address, since_wei=0) is None
+    assert MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=0) is None
 
 
 def test_voucher_lists_covered_tasks_since_previous_voucher(world: World) -> None:
     submit(world, 5)
     completed = [do_task(world, content=bytes([number])) for number in range(3)]
     assert observe(world, locked=2 * REWARD) == 1
-    page = world.reader.vouchers_since(PAYER, ALICE.address, since_wei=0)
+    page = MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=0)
     assert page is not None
     assert [each.task for each in page.tasks] == completed[:2]
     assert (page.since_wei, page.cumulative_wei) == (0, 2 * REWARD)
     assert [world.task(task).on_chain is not None for task in completed] == [True, True, False]
 
     observe(world, locked=3 * REWARD, number=2)
-    page = world.reader.vouchers_since(PAYER, ALICE.address, since_wei=REWARD)
+    page = MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=REWARD)
     assert page is not None
     assert [each.task for each in page.tasks] == completed[1:]  # a missed voucher leaves no gap
     assert page.tasks_root == channel(world).tasks_root
-    assert world.reader.vouchers_since(PAYER, ALICE.address, since_wei=3 * REWARD) is None
+    assert MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=3 * REWARD) is None
 
 
 def test_redemption_marks_tasks_paid(world: World) -> None:
@@ -168,12 +169,12 @@ def test_each_worker_has_own_channel(world: World) -> None:
 def test_failed_and_cancelled_tasks_return_charge_without_voucher(world: World) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=10 * REWARD))
     failed, cancelled = submit(world, 2)
-    assert world.reader.allowance("owner").spent_wei == 2 * REWARD
+    assert MoneyReader(world.reader).allowance("owner").spent_wei == 2 * REWARD
     (lease,) = world.claim(ALICE)
     assert world.fail(ALICE, lease, reason="http_4xx") is Status.FAILED
     world.cancel(cancelled if lease.task == failed else failed)
-    assert world.reader.allowance("owner").spent_wei == 0
-    assert world.reader.channel(PAYER, ALICE.address) is None
+    assert MoneyReader(world.reader).allowance("owner").spent_wei == 0
+    assert MoneyReader(world.reader).channel(PAYER, ALICE.address) is None
     assert intents(world) == []
 
 
@@ -198,10 +199,10 @@ def test_late_result_for_cancelled_task_is_owed_and_charged(world: World) -> Non
     (task,) = submit(world)
     (lease,) = world.claim(ALICE)
     assert world.cancel(task) == [Status.CANCELLED]
-    assert world.reader.allowance("owner").spent_wei == 0
+    assert MoneyReader(world.reader).allowance("owner").spent_wei == 0
     assert world.complete(ALICE, lease, cid=raw_cid(b"late")) is Status.COMPLETED
     assert channel(world).owed_wei == REWARD
-    assert world.reader.allowance("owner").spent_wei == REWARD
+    assert MoneyReader(world.reader).allowance("owner").spent_wei == REWARD
 
 
 def test_late_result_for_cancelled_task_is_refused_once_its_reward_is_spent(world: World) -> None:
@@ -211,7 +212,7 @@ def test_late_result_for_cancelled_task_is_refused_once_its_reward_is_spent(worl
     world.cancel(task)
     submit(world)
     assert world.complete(ALICE, lease, cid=raw_cid(b"late")) is not Status.COMPLETED
-    assert world.reader.allowance("owner").spent_wei == REWARD
+    assert MoneyReader(world.reader).allowance("owner").spent_wei == REWARD
 
 
 def test_duplicate_result_is_owed_once(world: World) -> None:
@@ -245,7 +246,7 @@ def test_escrowed_task_never_gets_voucher(world: World) -> None:
     with pytest.raises(Exception, match="would be paid twice"):
         world.complete(ALICE, lease, cid=raw_cid(b"result"))
     assert world.task(task).status == Status.ACTIVE
-    assert world.reader.channel(PAYER, ALICE.address) is None
+    assert MoneyReader(world.reader).channel(PAYER, ALICE.address) is None
 
 
 def test_adopted_voucher_becomes_new_baseline(world: World) -> None:
@@ -258,11 +259,11 @@ def test_adopted_voucher_becomes_new_baseline(world: World) -> None:
     assert (row.owed_wei, row.tasks_root) == (5 * REWARD, b"\x05" * 32)
     task = do_task(world, content=b"more")
     observe(world, locked=20 * REWARD)
-    page = world.reader.vouchers_since(PAYER, ALICE.address, since_wei=5 * REWARD)
+    page = MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=5 * REWARD)
     assert page is not None
     assert ([each.task for each in page.tasks], page.since_wei) == ([task], 5 * REWARD)
     # Another worker with this payee skips the adopted voucher, whose tasks are unknown.
-    assert world.reader.vouchers_since(PAYER, ALICE.address, since_wei=REWARD) == page
+    assert MoneyReader(world.reader).vouchers_since(PAYER, ALICE.address, since_wei=REWARD) == page
     assert page.since_root == b"\x05" * 32
 
 

@@ -21,6 +21,7 @@ from harness.ledger import ALICE, World, check_consistency, new_task
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.ops import ChannelSeen, Intent, IntentKind, IntentState, SeeChannels
+from rendezvous.money.reader import MoneyReader
 from swarm.content.cid import parse_cid, raw_cid
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.model import Settle, Status
@@ -100,7 +101,7 @@ class ChannelMachine(RuleBasedStateMachine):
     @rule(lost=st.booleans())
     def take_voucher(self, lost: bool) -> None:
         """Deliver and verify a voucher, unless the poll response is lost."""
-        page = self.world.reader.vouchers_since(PAYER, ALICE.address, since_wei=self.voucher_wei)
+        page = MoneyReader(self.world.reader).vouchers_since(PAYER, ALICE.address, since_wei=self.voucher_wei)
         if page is None or lost:
             return
         assert page.since_wei == self.voucher_wei
@@ -117,7 +118,7 @@ class ChannelMachine(RuleBasedStateMachine):
         self.voucher_wei, self.root = amount, root
 
     def intents(self) -> list[Intent]:
-        found = self.world.reader.intents(PAYER)
+        found = MoneyReader(self.world.reader).intents(PAYER)
         assert {intent.kind for intent in found} <= {IntentKind.FUND}
         return found
 
@@ -128,7 +129,7 @@ class ChannelMachine(RuleBasedStateMachine):
         owed = self.world.value(
             "SELECT coalesce(sum(CAST(reward_wei AS INTEGER)), 0) FROM tasks WHERE status = 'completed'"
         )
-        row = self.world.reader.channel(PAYER, ALICE.address)
+        row = MoneyReader(self.world.reader).channel(PAYER, ALICE.address)
         assert (0 if row is None else row.owed_wei) == owed
         assert self.world.value("SELECT count(*) FROM vouchers") == self.done
         if row is not None:

@@ -11,7 +11,8 @@ import uuid_utils
 
 from harness.ledger import ALICE, BOB, CAROL, CID, World, new_task
 from rendezvous.fleet.worker import facts_of
-from rendezvous.ledger.crawler.operations import KIND, key_of
+from rendezvous.ledger.crawler.frontier.deduplication import key_of
+from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.db import money_tables as m
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef

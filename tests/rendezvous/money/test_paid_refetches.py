@@ -19,6 +19,7 @@ from rendezvous.ledger.models.ops import DoneItem, LeaseRef, RemoveWorker, Submi
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.transfer.snapshot import read_jobs
 from rendezvous.money.ops import AdoptVoucher
+from rendezvous.money.reader import MoneyReader
 from rendezvous.policy.outvotes import MAX_MISREADS, PAUSE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
@@ -135,7 +136,7 @@ def test_removed_worker_is_paid_for_its_held_result(world: World) -> None:
     submit(world)
     fetch(world, ALICE)
     world.apply(RemoveWorker(worker=ALICE, who="olga"))
-    assert world.reader.is_owed(PAYER, ALICE.address)
+    assert MoneyReader(world.reader).is_owed(PAYER, ALICE.address)
     fetch(world, BOB)
     assert rewards(world) == {ALICE: 1, BOB: 1}
 

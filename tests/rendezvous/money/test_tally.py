@@ -9,6 +9,7 @@ import pytest
 from harness.ledger import ALICE, BOB, World, new_task
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money import ops
+from rendezvous.money.reader import MoneyReader
 from rendezvous.money.steps import read_steps
 from rendezvous.money.tally import Tally
 from rendezvous.money.totals import list_earnings, read_costs
@@ -97,7 +98,7 @@ def mine(nonce: int) -> tuple[ops.Entry, ...]:
 
 def send(world: World, kind: ops.IntentKind, *, nonce: int) -> None:
     """Put the oldest queued intent of a kind into a final block."""
-    n = next(each.n for each in world.reader.intents(PAYER) if each.kind is kind and each.nonce is None)
+    n = next(each.n for each in MoneyReader(world.reader).intents(PAYER) if each.kind is kind and each.nonce is None)
     attempt = ops.Attempt(number=0, hash=f"0x{nonce}", raw=b"", max_fee_wei=1, tip_wei=1)
     fields = {"data": b"", "value_wei": 0, "draw_wei": 0, "gas": 1, "block": 1, "attempt": attempt}
     record(world, ops.Signed(nonce=nonce, items=(ops.Item(n=n, kind=kind),), **fields), *mine(nonce))

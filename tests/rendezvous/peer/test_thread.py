@@ -10,8 +10,9 @@ import pytest_asyncio
 
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.peer import thread as peer_thread
-from rendezvous.peer.thread import PeerConfig, PeerThread
+from rendezvous.peer.thread import PeerThread
 from swarm.content.cid import raw_cid
+from swarm.peer.config import PeerConfig
 from swarm.peer.node import Peer
 
 LOST = raw_cid(b"lost")

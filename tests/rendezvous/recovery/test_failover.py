@@ -12,8 +12,9 @@ from aiohttp.test_utils import RawTestServer
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.bootstrap import RootIdentity, SettingsPublisher
-from rendezvous.peer.thread import PeerConfig, PeerThread
+from rendezvous.peer.thread import PeerThread
 from rendezvous.recovery.failover import SUCCESSOR_PATH, notify_former_root, publish_root_record
+from swarm.peer.config import PeerConfig
 from tests.swarm.api.test_swarm_key_tls import SEED, create_context
 
 

@@ -15,7 +15,7 @@ import uuid_utils
 from harness.api import ApiHarness, running_api
 from harness.empty_ledger import write_empty_ledger
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.ledger.jobs.schedules import AddSchedule
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey, Revoke

@@ -20,8 +20,9 @@ from rendezvous.directory import open_directory
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.settings import RootSettings
-from rendezvous.store import DirectoryStore, RootStore
 from rendezvous.store.collect import collect, collect_from
+from rendezvous.store.directory import DirectoryStore
+from rendezvous.store.port import RootStore
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome

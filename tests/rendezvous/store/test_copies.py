@@ -13,8 +13,9 @@ from structlog.testing import capture_logs
 
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.store import DirectoryStore, copies
+from rendezvous.store import copies
 from rendezvous.store.copies import copy_manifests, wake_on_completion
+from rendezvous.store.directory import DirectoryStore
 from swarm.content.cid import raw_cid
 from swarm.errors import IpfsUnreachable
 from swarm.model import Cid

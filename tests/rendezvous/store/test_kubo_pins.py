@@ -14,9 +14,10 @@ from structlog.testing import capture_logs
 
 from harness.api import running_api
 from harness.services.kubo import Kubo, running_kubo
-from rendezvous.store import KuboStore, RootStore, open_kubo_store
+from rendezvous.store.kubo import KuboStore, open_kubo_store
 from rendezvous.store.kubo_client import MAX_READ_BLOCKS, KuboClient
 from rendezvous.store.kubo_sweep import sweep_pins
+from rendezvous.store.port import RootStore
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 
 LARGE_FILE = build(bytes(LEAF_BYTES + 1))

@@ -18,9 +18,9 @@ from harness.peers import SHUTDOWN_BUDGET_S, TAG, config, eventually, open_host
 from harness.services.kubo import running_kubo
 from swarm.cli.worker.program import EXIT_UNREACHABLE, main
 from swarm.peer.addresses import parse_peer_id
-from swarm.peer.config import Advertised
+from swarm.peer.config import Advertised, PeerConfig
 from swarm.peer.mdns import SERVICE, encode_txt, run_mdns, scope_of
-from swarm.peer.node import Peer, PeerConfig, open_peer
+from swarm.peer.node import Peer, open_peer
 from tests.swarm.peer.test_kubo import Rpc
 
 ADDRESS = "10.78.0.1"

@@ -7,10 +7,11 @@ import ipaddress
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from multiaddr import Multiaddr
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.peer import addresses
-from swarm.peer.addresses import MAX_VOUCHED, AddressRule, Multiaddr, expand_listen, networks_of, parse_address
+from swarm.peer.addresses import MAX_VOUCHED, AddressRule, expand_listen, networks_of, parse_address
 
 PEER = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 LAN = AddressRule([ipaddress.ip_network("192.168.7.0/24")])

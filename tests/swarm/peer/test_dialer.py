@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 import trio
 import trio.testing
+from multiaddr import Multiaddr
 from structlog.testing import capture_logs
 
 from harness.peers import config, eventually, open_host
-from swarm.peer.addresses import AddressRule, Multiaddr, parse_address
+from swarm.peer.addresses import AddressRule, parse_address
 from swarm.peer.dialer import MAX_LOG_LINES, PEER_BACKOFF_MAX_S, PEER_BACKOFF_S, Dialer
 from swarm.peer.known import KnownPeers
 from swarm.peer.node import open_peer

@@ -20,8 +20,9 @@ from structlog.testing import capture_logs
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import TAG, announcement, config, connect, eventually, open_host
+from swarm.peer.config import PeerConfig
 from swarm.peer.discovery import Rendezvous, key_of_tag
-from swarm.peer.node import Peer, PeerConfig, open_peer
+from swarm.peer.node import Peer, open_peer
 from swarm.peer.patches.dht import DEPARTED_GRACE_S, KAD_PROTOCOL, MAX_REQUEST_BYTES
 from tests.swarm.peer.test_dialer import open_trap
 

@@ -10,8 +10,9 @@ import trio
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import SHUTDOWN_BUDGET_S, announcement, config, eventually, seed_of
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
+from swarm.peer.config import PeerConfig
 from swarm.peer.dialer import ROOT_BACKOFF_MAX_S
-from swarm.peer.node import Peer, PeerConfig, open_peer
+from swarm.peer.node import Peer, open_peer
 from tests.process_state import Baseline
 
 

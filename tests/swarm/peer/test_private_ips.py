@@ -6,10 +6,10 @@ import contextlib
 import ipaddress
 
 import pytest
+from multiaddr import Multiaddr
 
 from harness.peers import config, connect, eventually, open_host
 from swarm.cli.worker.display import describe_out_of_reach
-from swarm.peer.addresses import Multiaddr
 from swarm.peer.node import open_peer
 from swarm.peer.private_ips import fetch_private_ips
 from swarm.worker.status import WorkerStatus

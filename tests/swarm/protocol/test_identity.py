@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from swarm.errors import ConfigurationError, DirectoryLocked
+from swarm.eth.abi import is_address
 from swarm.protocol import identity as identity_module
 from swarm.protocol.identity import open_identity, write_private
-from swarm.protocol.signing import is_address, peer_id_from_seed
+from swarm.protocol.signing import peer_id_from_seed
 
 
 def mode(path: Path) -> int:

@@ -6,8 +6,6 @@ from typing import Final, NamedTuple
 
 from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 #: A grid that wraps real tables has no such rows, and its tables are read as usual.
 _ROW: Final = "[role=row]:not(tr)"
 GRID: Final = f"*:is([role=grid], [role=treegrid], [role=table]):not(table):has({_ROW})"

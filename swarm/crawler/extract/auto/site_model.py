@@ -22,8 +22,6 @@ from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.templates import count_names, group_pages
 from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__: list[str] = []
-
 #: Fewer pages may agree by chance.
 MIN_AGREEING: Final = 3
 #: A single name, such as that of a price, does not identify a template.

@@ -25,8 +25,6 @@ from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.visible_text import is_hidden, read_text
 
-__all__ = ["find_table_rows"]
-
 #: The limits of the HTML Standard.
 MAX_COLSPAN: Final = 1_000
 MAX_ROWSPAN: Final = 65_534

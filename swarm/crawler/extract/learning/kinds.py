@@ -26,8 +26,6 @@ from swarm.crawler.extract.templates import compare_shapes, count_names, group_p
 from swarm.crawler.extract.xml_tree import XmlPage
 from swarm.crawler.links.patterns import sibling_pattern
 
-__all__: list[str] = []
-
 MAX_MARKERS: Final = 4
 #: Names with digits or punctuation belong to one item or to a style.
 _NAME: Final = re.compile(r"[a-zA-Z_][a-zA-Z_-]{0,59}")

@@ -10,8 +10,6 @@ from typing import Final, NamedTuple
 from swarm.crawler.extract.numbers.cldr import MAX_WORD_CHARS, fold_word, index_currencies
 from swarm.crawler.extract.visible_text import CURRENCY
 
-__all__: list[str] = []
-
 _CURRENCY: Final = re.compile(CURRENCY)
 _ENDS_IN_CURRENCY: Final = re.compile(rf"{CURRENCY}$")
 #: Not a hyphen, nor a dash between spaces.

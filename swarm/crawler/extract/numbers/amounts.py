@@ -21,8 +21,6 @@ from swarm.crawler.extract.numbers.affixes import (
 )
 from swarm.crawler.extract.numbers.context import NumberContext
 
-__all__: list[str] = []
-
 #: A longer sequence of digits is an identifier, and a float cannot hold it.
 MAX_DIGITS: Final = 15
 #: A decimal mark in every locale.

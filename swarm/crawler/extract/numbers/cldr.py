@@ -11,8 +11,6 @@ from typing import Any, Final, NamedTuple
 
 import orjson
 
-__all__: list[str] = []
-
 #: Longer than any currency symbol or compact form.
 MAX_WORD_CHARS: Final = 24
 _DIRECTION_MARKS: Final = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"

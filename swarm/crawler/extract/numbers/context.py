@@ -11,8 +11,6 @@ from typing import Final
 from swarm.crawler.extract.numbers.cldr import Locale, find_locale
 from swarm.crawler.extract.visible_text import CURRENCY
 
-__all__: list[str] = []
-
 #: A number whose mark can only be a decimal mark.
 _FRACTION: Final = re.compile(r"(?<=\d)([.,])\d\d?(?![.,]?\d)")
 _CURRENCY_BEFORE: Final = re.compile(rf"{CURRENCY}\s?[\d.,]+$")

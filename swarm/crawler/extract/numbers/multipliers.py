@@ -15,8 +15,6 @@ from swarm.crawler.extract.numbers.affixes import (
 from swarm.crawler.extract.numbers.cldr import Form, Locale, fold_word, index_currencies, index_suffixes, load_locale
 from swarm.crawler.extract.numbers.context import NumberContext
 
-__all__: list[str] = []
-
 #: Everyday units. They are not read as multipliers without further evidence, even in a language that has them.
 _UNITS: Final = frozenset({"m", "м", "t", "b", "L", "min"})
 #: A shorter word of one language is often an ordinary word in another, such as "bin", "mila" and "bill".

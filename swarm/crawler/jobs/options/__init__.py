@@ -11,9 +11,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarm.crawler.jobs.options import content, execution, transfer
-from swarm.jobs.option_types import Affects, Kind, Option, Part
-
-__all__ = ["OPTIONS", "SECTIONS", "Kind", "Option", "Part", "find_option", "options_of"]
+from swarm.jobs.option_types import Affects, Option, Part
 
 #: The options by the title of their help section.
 SECTIONS: Final[Mapping[str, tuple[Option, ...]]] = {

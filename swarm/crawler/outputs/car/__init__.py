@@ -4,5 +4,3 @@
 and outputs therefore treat both alike. Writing an archive from an archive gives the same CID, which is how one is
 verified.
 """
-
-__all__: list[str] = []

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__: list[str] = []
-
 SUMMARY: Final = "job.json"
 ROWS: Final = "rows.jsonl"
 #: Contains one numbered directory, called a part, per ``PART_TASKS`` tasks.

@@ -32,8 +32,6 @@ from swarm.protocol.archives import (
 )
 from swarm.wire import MAX_TASK_BYTES, decode
 
-__all__: list[str] = []
-
 MAX_SUMMARY_BYTES: Final = 4 * 1024 * 1024
 #: A line has less than the task that it describes, apart from a few fields about its outcome.
 MAX_LINE_BYTES: Final = 2 * MAX_TASK_BYTES

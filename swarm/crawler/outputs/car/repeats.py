@@ -18,8 +18,6 @@ from swarm.errors import InvalidArchive
 from swarm.model import DISCARDED, Cid, TaskId
 from swarm.wire import MAX_META_BYTES, ResultView, encode
 
-__all__: list[str] = []
-
 #: Real content repeats only if several URLs of one task give the same page, or if whole megabytes of a page are equal.
 MAX_REPEATED_BYTES: Final = 8 * 1024 * 1024
 #: No more rows fit in that many bytes if each has a field.

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from swarm.crawler.reports.builder import ReportBuilder
     from swarm.wire import JobView
 
-__all__: list[str] = []
-
 
 def save_archive(
     client: Client, builder: ReportBuilder, target: Target, *, each: Callable[[Result], object], force: bool

@@ -21,8 +21,6 @@ from swarm.model import Cid, RefusalCode
 from swarm.protocol.archives import ArchivedTask, ArchivePage
 from swarm.wire import DEFAULT_TIER, ErrorBody, FieldsView, Page, TaskView, decode, encode
 
-__all__: list[str] = []
-
 
 def connect_archive(archive: Archive) -> Client:
     """Return a client whose only job is the archived one, under any ID. It makes no network requests itself."""

@@ -31,8 +31,6 @@ from swarm.wire import MAX_MANIFEST_BYTES, JobView, decode, encode
 if TYPE_CHECKING:
     from swarm.client import Client
 
-__all__: list[str] = []
-
 Put = Callable[[Cid, bytes], object]
 
 

@@ -1,3 +1,1 @@
 """Markdown outputs: one file for a job, or a folder with one file per page."""
-
-__all__: list[str] = []

@@ -19,8 +19,6 @@ from selectolax.lexbor import LexborHTMLParser, LexborNode
 from swarm.crawler.extract.visible_text import BLOCKS
 from swarm.crawler.outputs.markdown.links import CONTAINERS, FENCED_CODE
 
-__all__: list[str] = []
-
 #: A block of Markdown: code, a table cell, or a line after its markers. Bars separate only the cells of a row.
 _MARKDOWN_BLOCK: Final = re.compile(
     rf"""{FENCED_CODE}

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from swarm.client import Page, Result
     from swarm.content.manifest import UrlOutcome
 
-__all__: list[str] = []
-
 Row = Mapping[str, Any]
 
 #: The field that ``--markdown`` extracts.

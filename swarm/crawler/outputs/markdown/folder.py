@@ -37,8 +37,6 @@ from swarm.formatting.file_names import fold
 from swarm.storage.outfile import open_outfile, translate_write_errors
 from swarm.urls.canonical import sort_parameters
 
-__all__: list[str] = []
-
 #: In the format of ``sha256sum``.
 INDEX: Final = ".swarm-pages"
 

@@ -12,8 +12,6 @@ from swarm.crawler.links.scope import clean_url
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import route_of, sort_parameters
 
-__all__: list[str] = []
-
 #: The markers of the quotations and lists around a line.
 CONTAINERS: Final = r"(?:[ >]|[-*+][ ]|\d+[.)][ ])*+"
 FENCED_CODE: Final = (

@@ -16,8 +16,6 @@ from urllib.parse import unquote, urlsplit
 
 from swarm.formatting.file_names import fold, is_instruction_name
 
-__all__: list[str] = []
-
 EXTENSION: Final = ".md"
 
 #: A name can have 255 bytes, and a whole path 1,024 on macOS.

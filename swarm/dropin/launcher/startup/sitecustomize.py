@@ -11,8 +11,6 @@ from collections.abc import Callable
 from importlib.machinery import PathFinder
 from types import ModuleType
 
-__all__: list[str] = []
-
 
 def _start() -> Callable[[], None]:
     """Replace the pools, and return the step that must follow the environment's own ``sitecustomize``."""

@@ -13,8 +13,6 @@ from collections.abc import Mapping, Sequence
 from importlib.machinery import ExtensionFileLoader, ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
-__all__: list[str] = []
-
 #: The modules that the drop-ins may import while the program runs, directly or through ``loading.load``.
 LATE_MODULES = (
     "swarm._private.pathspec",

@@ -23,7 +23,8 @@ from hypothesis import strategies as st
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.worker import ipfs_rpc
 from rendezvous.api.worker.ipfs_rpc import MAX_ADD_BYTES, add_ipfs_routes
-from rendezvous.store import DirectoryStore, RootStore
+from rendezvous.store.directory import DirectoryStore
+from rendezvous.store.port import RootStore
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput

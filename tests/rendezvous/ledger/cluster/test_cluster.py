@@ -17,10 +17,11 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.postgres import Postgres, postgres_cluster
-from rendezvous.ledger.cluster.election import LeaderRole, SingleRoot
-from rendezvous.ledger.cluster.registry import RootInfo, live_roots
+from rendezvous.ledger.cluster.clock import LedgerClock
+from rendezvous.ledger.cluster.registry import live_roots
+from rendezvous.ledger.cluster.roles import LeaderRole, RootInfo, SingleRoot
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.ledger import Ledger, LedgerClock, open_ledger
+from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, LedgerEvent, ProcessPoll, Submit, SubmitResult
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Status, Transition

@@ -10,7 +10,7 @@ import pytest
 import sqlalchemy as sa
 
 from harness.ledger import ALICE, FAST, World, check_consistency, new_task
-from rendezvous.alerts import Alerts
+from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.clock import ALERT_S, check_clock
 from rendezvous.ledger.cluster import stored_times
 from rendezvous.ledger.cluster.clock import LedgerClock
@@ -24,7 +24,7 @@ from rendezvous.ledger.cluster.timekeeper import (
     Timekeeper,
 )
 from rendezvous.ledger.core import LedgerCore
-from rendezvous.ledger.db.tables import metadata
+from rendezvous.ledger.db.schema import metadata
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.ops import HoldHost, Probe

@@ -11,8 +11,9 @@ import pytest
 import uuid_utils
 
 from harness.ledger import ALICE, NOOP, World, check_consistency, new_task
+from rendezvous.ledger.crawler.frontier.deduplication import key_of
 from rendezvous.ledger.crawler.frontier.quotas import Quota
-from rendezvous.ledger.crawler.operations import KIND, key_of
+from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.models.ops import ArchiveTasks, Cancel, ChangeRules, Follow, LeaseRef, Submit, Sweep
 from rendezvous.ledger.tasks.request_options import SECRET_RETENTION_S
 from swarm.content.outlinks import Fingerprint

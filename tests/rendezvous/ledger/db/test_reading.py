@@ -11,7 +11,7 @@ from harness.ledger import World
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.reading import ReadingDatabase
 from rendezvous.money.ops import AdoptVoucher, ClaimSender
-from rendezvous.money.reader import read_channels, read_sender
+from rendezvous.money.reader import MoneyReader, read_channels, read_sender
 from swarm.errors import LedgerUnavailable
 
 
@@ -67,6 +67,6 @@ def test_payment_queries_accept_a_caller_connection(database: str) -> None:
         assert read_sender(lambda statement: connection.execute(statement).fetchall(), signer) == sender
         (channel,) = read_channels(lambda statement: connection.execute(statement).fetchall(), signer)
     assert (channel.payee, channel.owed_wei) == (payee, 2**80)
-    assert world.reader.sender(signer) == sender
-    assert world.reader.channels(signer) == [channel]
+    assert MoneyReader(world.reader).sender(signer) == sender
+    assert MoneyReader(world.reader).channels(signer) == [channel]
     world.close()

@@ -22,7 +22,7 @@ from harness.scene import until as poll_until
 from harness.services.postgres import Postgres
 from rendezvous.ledger import ledger as ledger_module
 from rendezvous.ledger.cluster import election
-from rendezvous.ledger.cluster.election import LeaderRole
+from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.db import postgres
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import is_database_failure

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 
 from harness.ledger import ALICE, BOB, World, check_consistency, new_task
-from rendezvous.ledger.models.base import WorkerFacts
 from rendezvous.ledger.models.ops import Rearm
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.leases import MAX_CALL_LEASE_S, call_lease_s
 from rendezvous.policy.order import AGEING_S
 from rendezvous.policy.retry import longest_call_hold_s

@@ -8,8 +8,9 @@ import trio
 
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, START, World, new_task
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.ledger.models.base import WorkerFacts, WorkerRef
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
+from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.rate_limit import MAX_DEBT_S
 from swarm.protocol.poll import Done, Outcome, PollResponse, Stats
 from swarm.wire import Hello, Requires

@@ -10,6 +10,7 @@ from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, ne
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, ProcessPoll
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.money.reader import MoneyReader
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.spot_checks import BAN_S, WINDOW_S
 from swarm.model import Refusal, RefusalCode, Settle, Status
@@ -45,9 +46,9 @@ def test_fabricated_result_for_cancelled_task_is_not_paid(world: World) -> None:
         assert isinstance(refusal, Refusal)
         assert refusal.code is RefusalCode.RESULT_REFUTED
     assert world.reader.spot_checks(now=world.now)[ALICE].refuted == 1
-    assert world.reader.channel(PAYER, ALICE.address) is None
+    assert MoneyReader(world.reader).channel(PAYER, ALICE.address) is None
     assert world.complete(ALICE, lease, is_right=True) is Status.COMPLETED  # a valid result is still paid
-    owed = world.reader.channel(PAYER, ALICE.address)
+    owed = MoneyReader(world.reader).channel(PAYER, ALICE.address)
     assert owed is not None
     assert owed.owed_wei == REWARD
 

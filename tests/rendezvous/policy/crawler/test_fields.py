@@ -7,15 +7,8 @@ import pytest
 
 from harness.simulation.field_sites import pages_until_warning
 from rendezvous.policy.crawler.field_counts import FieldCounts
-from rendezvous.policy.crawler.fields import (
-    EMPTY,
-    TYPES,
-    find_drop,
-    has_vanished,
-    trim_series,
-    type_letter,
-    url_pattern,
-)
+from rendezvous.policy.crawler.fields import EMPTY, TYPES, find_drop, has_vanished, trim_series, type_letter
+from swarm.crawler.links.patterns import url_pattern
 
 SEEDS = range(20)
 

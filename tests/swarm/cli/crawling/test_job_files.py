@@ -10,10 +10,11 @@ import pytest
 from swarm.cli.crawling.job_arguments import read_job_file
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.files import JobFile, write_job_file
-from swarm.crawler.jobs.options import Kind, Part, options_of
+from swarm.crawler.jobs.options import options_of
 from swarm.crawler.jobs.toml import MAX_BYTES, MAX_ENTRIES
 from swarm.crawler.outputs.target import TABLE
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.jobs.option_types import Kind, Part
 from swarm.wire import CrawlRules
 
 URLS = 'urls = ["https://shop.example/"]\n'

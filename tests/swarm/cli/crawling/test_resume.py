@@ -15,7 +15,6 @@ import httpx
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.cli.crawling.submit import Token
 from swarm.cli.jobs.watch import watch_job
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import build_submission
@@ -190,16 +189,6 @@ def test_file_of_an_earlier_release_is_resumed_and_then_follows_the_root(url: st
 
         assert ResumeFile.of(["key"], os.environ, legacy_parts=["old key"]).job(client) == job
         assert ResumeFile.of(["key"], {**os.environ, "SWARM_URL": "http://127.0.0.1:9002"}).job(client) == job
-
-
-def test_token_of_an_earlier_release_is_resumed(url: str) -> None:
-    path = Path("state/swarm/submissions", hashlib.sha256(f"{url}\nname\npart\n".encode()).hexdigest()[:32])
-    path.parent.mkdir(parents=True)
-    path.write_text("token")
-
-    token = Token.of("name", ["part"], os.environ)
-
-    assert (token.value, token.is_resumed, token.legacy_name) == ("token", True, path.name)
 
 
 def test_submission_without_output_is_not_advised_to_rerun(api: FakeApi) -> None:

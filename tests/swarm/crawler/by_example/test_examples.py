@@ -5,7 +5,8 @@ import pytest
 import swarm as swarm_package
 from harness.sites import open_site, reply
 from swarm.crawler.by_example.job import learn_selectors
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.jobs.validation import InvalidOption
 from swarm.web.own_request import read_options
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}

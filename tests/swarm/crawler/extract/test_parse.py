@@ -236,12 +236,6 @@ def test_any_bytes_give_a_record(page: bytes, charset: str | None) -> None:
     assert set(records[0]) == {"a", "all"}
 
 
-@pytest.mark.parametrize("keyword", ["page", "html"])
-def test_the_page_can_be_passed_by_either_released_keyword(keyword: str) -> None:
-    records = extract(**{keyword: PAGE}, charset=None, selectors={"title": "title::text"}, base_url=URL)
-    assert records == [{"title": "Books"}]
-
-
 @pytest.mark.parametrize("each", [None, "div", "//div", "div:not(.x, .y)"])
 @pytest.mark.parametrize(
     ("selector", "value"),

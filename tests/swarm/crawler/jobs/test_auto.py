@@ -3,7 +3,8 @@
 import pytest
 
 from swarm.crawler.jobs.crawls import build_submission, format_command
-from swarm.crawler.jobs.definition import InvalidOption, JobDefinition
+from swarm.crawler.jobs.definition import JobDefinition
+from swarm.jobs.validation import InvalidOption
 
 
 def define(**values):

@@ -6,7 +6,8 @@ import msgspec
 import pytest
 
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Kind
+from swarm.crawler.jobs.options import OPTIONS
+from swarm.jobs.option_types import Kind
 
 #: The declared type of each attribute.
 TYPES = {

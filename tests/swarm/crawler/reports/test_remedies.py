@@ -6,11 +6,12 @@ import pytest
 
 from swarm.cli.commands import cli
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, Part
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.links.skips import Skip, explain_with_markup
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.failures import ADVICE
 from swarm.crawler.reports.verdict import format_keywords
+from swarm.jobs.option_types import Part
 from swarm.jobs.remedies import RemedyStep, build_remedy, format_options, format_remedy
 from swarm.wire import CrawlRules
 

@@ -25,8 +25,8 @@ from swarm.wire import MAX_SLOTS, Announcement, ErrorBody, Hello, Offer, TaskBod
 from swarm.wire.workers import Stall
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
 from swarm.worker.leasing.handshake import BOOT_CHANGE_INTERVAL_S
-from swarm.worker.leasing.lease_table import START_WITHIN_S
-from swarm.worker.leasing.state_machine import HEARTBEAT_S, Stage, StateMachine
+from swarm.worker.leasing.lease_table import START_WITHIN_S, Stage
+from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"

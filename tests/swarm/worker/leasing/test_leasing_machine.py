@@ -13,7 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from swarm.protocol.poll import Done, Grant, Outcome, PollRequest, PollResponse, Renewed
 from swarm.wire import Announcement, ErrorBody, Hello, Offer, TaskBody
 from swarm.worker.leasing.effects import Effect, Start, Stop
-from swarm.worker.leasing.state_machine import Stage, StateMachine
+from swarm.worker.leasing.lease_table import Stage
+from swarm.worker.leasing.state_machine import StateMachine
 
 pytestmark = pytest.mark.slow
 

@@ -3,5 +3,3 @@
 The first judges each paragraph by its text and by the names of the elements around it. The second corrects that score
 with the paragraph's place among the others. Run ``scripts/dev/train_articles`` after changing a feature.
 """
-
-__all__: list[str] = []

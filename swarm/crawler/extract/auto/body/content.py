@@ -10,8 +10,6 @@ from typing import Final
 
 from swarm.crawler.extract.auto.body.layout import MAX_MEDIUM_CHARS, Layout, measure_text
 
-__all__: list[str] = []
-
 _WORD: Final = re.compile(r"[^\W\d]+|[©|@]")
 _SENTENCE_END: Final = re.compile(r"[.!?。！？।؟][\"'”’»“)」]?$")
 #: Meta descriptions are often cut, so only their start is compared.

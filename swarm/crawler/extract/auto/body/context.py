@@ -9,8 +9,6 @@ from typing import Final
 
 from swarm.crawler.extract.auto.body.layout import Element, Layout, Totals
 
-__all__: list[str] = []
-
 #: What a character of boilerplate costs a container, where a character of text earns 1.
 _BOILERPLATE_PENALTY: Final = 0.1
 #: The container and its core are the smallest elements with these shares of the best element's gain.

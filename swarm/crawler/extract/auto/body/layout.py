@@ -12,8 +12,6 @@ from typing import Final, NamedTuple
 import attrs
 from selectolax.lexbor import LexborNode
 
-__all__: list[str] = []
-
 _NAME_ATTRIBUTES: Final = ("class", "role", "itemprop", "data-testid", "data-component")
 _NAME_WORD: Final = re.compile(r"[A-Z]?[a-z]{2,}|[A-Z]{2,}")
 #: Classes such as ``col-md-8``, ``lg:flex`` and ``has-comments`` do not say what an element is.

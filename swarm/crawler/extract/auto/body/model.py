@@ -12,8 +12,6 @@ from swarm.crawler.extract.auto.body.content import describe_content
 from swarm.crawler.extract.auto.body.context import describe_context, to_probability
 from swarm.crawler.extract.auto.body.layout import Layout
 
-__all__: list[str] = []
-
 #: Weights are stored as whole hundredths, so a sum does not depend on the order of a set of features.
 WEIGHT_SCALE: Final = 100
 INTERCEPT: Final = "intercept"

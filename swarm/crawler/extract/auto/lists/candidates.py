@@ -16,8 +16,6 @@ from swarm.crawler.extract.auto.lists.boxes import HEADINGS, MIN_SIMILARITY, Box
 from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.dividers import Dividers
 
-__all__: list[str] = []
-
 #: The share of their kinds of elements that a record and an element outside its group have in common.
 MIN_OUTSIDE_SIMILARITY: Final = 0.6
 #: A record with fewer kinds of descendants, such as ``li > a``, resembles too much else.

@@ -16,7 +16,8 @@ from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout
 from swarm.crawler.extract.numbers.amounts import expand_multipliers
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.page_data import absolute, encode_query
-from swarm.crawler.extract.values import CURRENCY, number_in_html
+from swarm.crawler.extract.values import number_in_html
+from swarm.crawler.extract.visible_text import CURRENCY
 
 #: Longer text is a sentence that merely mentions an amount or a date.
 MAX_LABEL_CHARACTERS: Final = 60

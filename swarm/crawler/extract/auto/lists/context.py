@@ -15,8 +15,6 @@ from swarm.crawler.extract.auto.lists.dividers import Dividers
 from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 
-__all__: list[str] = []
-
 _SECONDARY_NAMES: Final = frozenset(
     {"aside", "cookie", "drawer", "faq", "footer", "modal", "sidebar", "social"}
     | {"breadcrumb", "breadcrumbs", "dropdown", "megamenu", "menu", "nav", "navbar", "navigation", "submenu", "toc"}

@@ -15,8 +15,6 @@ from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout, is_twi
 from swarm.crawler.extract.auto.lists.columns import MAX_LABEL_CHARACTERS
 from swarm.crawler.extract.visible_text import BLOCKS
 
-__all__: list[str] = []
-
 #: The share of the repeated elements in the sections that must look like records.
 MIN_RECORD_SHARE: Final = 0.8
 #: The records of a section are at most this deep in a wrapper, as in ``div > table > tbody > tr``.

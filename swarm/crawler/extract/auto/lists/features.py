@@ -13,8 +13,6 @@ from swarm.crawler.extract.auto.lists.candidates import is_extended, take_sample
 from swarm.crawler.extract.auto.lists.columns import AMOUNT, YEAR
 from swarm.crawler.extract.auto.lists.context import Context, Place
 
-__all__: list[str] = []
-
 #: A list is described by this many of its records, and a record by its first boxes and characters.
 SAMPLE_SIZE: Final = 3
 MAX_BOXES: Final = 100

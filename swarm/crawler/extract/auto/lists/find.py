@@ -26,8 +26,6 @@ from swarm.crawler.extract.html_tree import HtmlPage
 from swarm.crawler.extract.page_data import PageData
 from swarm.crawler.extract.xml_tree import XmlPage
 
-__all__ = ["find_records"]
-
 #: Only this many groups are scored: those with the most text, of which a record counts up to ``FULL_RECORD_SIZE``.
 MAX_CANDIDATES: Final = 10
 FULL_RECORD_SIZE: Final = 150

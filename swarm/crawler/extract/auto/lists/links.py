@@ -11,8 +11,6 @@ from typing import Final, NamedTuple
 from swarm.crawler.extract.actions import is_action_label
 from swarm.crawler.extract.auto.lists.boxes import HEADINGS, Box, Layout, is_twin
 
-__all__: list[str] = []
-
 #: The links in one position of the records are their own if this share of them is distinct.
 MIN_DISTINCT: Final = 0.7
 #: A heading is at most this many elements above its link.

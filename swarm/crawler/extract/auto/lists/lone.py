@@ -9,8 +9,6 @@ from swarm.crawler.extract.auto.lists.context import Context, Place
 from swarm.crawler.extract.auto.lists.links import rate_title
 from swarm.crawler.extract.page_data import PageData, absolute
 
-__all__: list[str] = []
-
 
 def find_lone_record(context: Context, data: PageData) -> Box | None:
     """Return the element around the page's only title that links to another page.

@@ -12,8 +12,6 @@ from swarm.crawler.extract.auto.dates import find_dates
 from swarm.crawler.extract.auto.lists.boxes import Box, Layout
 from swarm.crawler.extract.auto.lists.links import MIN_DISTINCT
 
-__all__: list[str] = []
-
 #: Most messages have this many words. Most names of authors have fewer.
 MIN_WORDS: Final = 3
 _HASH: Final = re.compile(r"\[?(?=[a-f]*\d)[0-9a-f]{7,64}\]?")

@@ -11,8 +11,6 @@ from swarm.crawler.extract.auto.lists.boxes import Box, Layout
 from swarm.crawler.extract.auto.lists.candidates import extend_record, is_extended
 from swarm.crawler.extract.auto.lists.dividers import Dividers
 
-__all__: list[str] = []
-
 MAX_PATHS: Final = 4
 MAX_PARTS: Final = 20
 #: The share of the usual parts that a record has. A notice such as "No results" in its place has fewer.
