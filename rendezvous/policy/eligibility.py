@@ -39,14 +39,12 @@ from swarm.eth.amounts import show_wei
 from swarm.formatting.hours import Hours
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
-from swarm.wire import BINARY_VALUES, Requires
+from swarm.wire import Requires
+from swarm.wire.tasks import RETIRED_LABELS
 from swarm.wire.workers import Resources, TaskFilter
 
 NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a worker that the operator trusts")
 NEEDS_URLS: Final = Refusal(RefusalCode.REQUIRES_UNMET, "this worker is too old for tasks without URLs; upgrade it")
-NEEDS_JSON: Final = Refusal(
-    RefusalCode.REQUIRES_UNMET, "this worker is too old for the values in this call; upgrade the worker"
-)
 
 ACCEPTS_NO_CODE: Final = Refusal(
     RefusalCode.KIND_UNSUPPORTED, "this worker does not accept sent code; its owner can start it with --accept-code"
@@ -274,8 +272,6 @@ def check_capabilities(requirements: Requirements, facts: WorkerFacts) -> Refusa
     profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
         return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")
-    if BINARY_VALUES in requirements.requires.versions and BINARY_VALUES not in facts.versions:
-        return NEEDS_JSON
     missing = _find_unmet(requirements.requires, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
@@ -328,10 +324,10 @@ def _find_unmet(requires: Requires, facts: WorkerFacts) -> str | None:
     if requires.region is not None and requires.region != facts.region:
         return f"region {requires.region}"
     for label in requires.labels:
-        if label not in facts.labels:
+        if label not in facts.labels and label not in RETIRED_LABELS:
             return f"label {label}"
     for name, version in requires.versions.items():
-        if facts.versions.get(name) != version:
+        if facts.versions.get(name) != version and name not in RETIRED_LABELS:
             return f"{name} {version}"
     return None
 

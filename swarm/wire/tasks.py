@@ -121,6 +121,14 @@ LOGIN_LABEL: Final = "form-login"
 CRAWL_OPTIONS_LABEL: Final = "crawl-options"
 #: The label of workers that refuse private addresses, and names that they cannot resolve.
 PUBLIC_ONLY_LABEL: Final = "public-only"
+#: The labels and versions that tasks and schedules stored before 0.8.0 may require. Every worker meets them.
+RETIRED_LABELS: Final = frozenset(
+    {
+        *("auto", "crawl-options", "element-markdown", "embedded", "fields", "ignore-total", "lists", "pdf"),
+        *("purpose", "selectors", "steps", "values"),
+        *("argument-parts", "binary-values", "sandbox:replacements", "sandbox:verdicts"),
+    }
+)
 
 OnDrop = Literal["warn", "pause", "repair"]
 #: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).

@@ -16,6 +16,7 @@ import attrs
 from swarm.model import TaskId
 from swarm.protocol.poll import Grant, PollRequest
 from swarm.wire import Announcement, Hello, Offer, Requires
+from swarm.wire.tasks import RETIRED_LABELS
 from swarm.wire.gossip import tag_recipient
 
 #: More than one worker can use, even with several roots, each of which announces at most twice the swarm's free slots.
@@ -38,7 +39,7 @@ def can_do(hello: Hello, offer: Offer) -> bool:
         return False
     requires = offer.requires
     return requires == _NO_REQUIREMENTS or (
-        set(requires.labels) <= set(hello.labels)
+        set(requires.labels) <= RETIRED_LABELS.union(hello.labels)
         and requires.region in (None, hello.region)
         and all(hello.kinds.get(kind, version) == version for kind, version in requires.versions.items())
     )

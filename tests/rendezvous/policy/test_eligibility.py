@@ -48,6 +48,14 @@ def requiring(**requires: Any) -> Requirements:
     return Requirements(tier="bulk", kind="fetch", requires=Requires(**requires))
 
 
+def test_every_worker_meets_the_retired_labels_of_a_stored_task() -> None:
+    stored = requiring(labels=("fields", "steps", "sandbox:verdicts"), versions={"binary-values": "1"})
+    assert check_requirements(stored, FakeFacts()) is None
+
+    refusal = check_requirements(requiring(labels=("fields", "render")), FakeFacts())
+    assert refusal.message == "the task requires label render, which this worker does not have"
+
+
 def test_unsupported_kind_is_rejected() -> None:
     refusal = check_requirements(requiring(), FakeFacts(kinds=frozenset({"noop"})))
     assert refusal is not None
