@@ -16,8 +16,8 @@ import attrs
 from swarm.model import TaskId
 from swarm.protocol.poll import Grant, PollRequest
 from swarm.wire import Announcement, Hello, Offer, Requires
-from swarm.wire.tasks import RETIRED_LABELS
 from swarm.wire.gossip import tag_recipient
+from swarm.wire.tasks import RETIRED_LABELS
 
 #: More than one worker can use, even with several roots, each of which announces at most twice the swarm's free slots.
 #: The oldest offers are evicted first.
