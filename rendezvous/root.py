@@ -72,6 +72,7 @@ from rendezvous.wiring import (
     save_workers,
     save_workers_periodically,
 )
+from swarm import __version__
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.net.bind import is_loopback_only
 from swarm.process.descriptors import raise_descriptor_limit
@@ -111,6 +112,7 @@ class Ready(msgspec.Struct, frozen=True):
     #: The URL for commands on the root's machine.
     local_url: str | None = None
     components: Components = Components()
+    version: str = __version__
 
 
 @attrs.frozen(kw_only=True)

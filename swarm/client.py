@@ -187,7 +187,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             acceptance: ``trust`` (the default), or ``spot-check`` to verify a sample of results before accepting them.
             on_progress: Called after each request with the number of tasks submitted so far.
             trusted_only: Give the job, and its credentials, only to workers that the operator trusts. This also applies
-                to tasks added later. A root that does not support it rejects the submission.
+                to tasks added later.
             with_task_ids: List the task IDs in the receipt. Without them, memory does not grow with the job.
 
         Returns:
@@ -307,13 +307,8 @@ class Client(ScheduleCalls, OpenJobCalls):
         return view
 
     def warnings(self, job: JobId) -> tuple[FieldWarning, ...]:
-        """Return a job's warnings about broken fields or a bad run. Empty if the root is too old to report them."""
-        try:
-            return self.fields(job).warnings
-        except ApiError as exc:
-            if exc.status not in UNSUPPORTED_STATUSES:
-                raise
-            return ()
+        """Return a job's warnings about broken fields or a bad run."""
+        return self.fields(job).warnings
 
     def account(self) -> AccountView:
         """Return your role, your allowance for rewards, your storage limit, and the chain's current base fee."""
@@ -369,21 +364,14 @@ class Client(ScheduleCalls, OpenJobCalls):
             self._connection.send("POST", "/v1/cancellations", body=body)
 
     def _cancel_waiting_tasks(self, tasks: Sequence[TaskId]) -> list[TaskId]:
-        """Cancel the tasks that no worker has started, and return their IDs. A root of 0.4.0 cancels none.
+        """Cancel the tasks that no worker has started, and return their IDs.
 
         Unstarted tasks that were already cancelled are returned too, because a request may be repeated.
         """
         cancelled: list[TaskId] = []
         for start in range(0, len(tasks), MAX_TASKS_PER_SUBMISSION):
             body = encode({"tasks": tasks[start : start + MAX_TASKS_PER_SUBMISSION]})
-            try:
-                cancelled += self._connection.call(
-                    "POST", "/v1/cancellations/unstarted", TasksCancelled, body=body
-                ).tasks
-            except ApiError as exc:
-                if exc.status not in UNSUPPORTED_STATUSES:
-                    raise
-                break
+            cancelled += self._connection.call("POST", "/v1/cancellations/unstarted", TasksCancelled, body=body).tasks
         return cancelled
 
     def cancel_job(self, job: JobId) -> dict[str, Any]:

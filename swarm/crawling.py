@@ -197,7 +197,7 @@ def _run_crawl(
 ) -> Iterator[Row | None]:
     """Yield a crawl's rows as its pages finish, and None after each poll."""
     client = client or state.enter(partial(_open_local, job))
-    run = state.enter(partial(open_run, client, partial(_learn_and_build, job, request, client), resume=resume))
+    run = state.enter(partial(open_run, client, partial(_learn_and_build, job, request), resume=resume))
     if job.on_drop == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))
@@ -219,11 +219,11 @@ def _open_local(job: JobDefinition) -> Client:
     return open_local(LocalSettings(workers=1, render=bool(job.render), **job.select(Part.LOCAL)), os.environ)
 
 
-def _learn_and_build(job: JobDefinition, request: RequestOptions | None, client: Client) -> Submission:
+def _learn_and_build(job: JobDefinition, request: RequestOptions | None) -> Submission:
     if job.auto:
         from swarm.crawler.by_example.auto import add_templates
 
-        add_templates(job, request, client, report=partial(_log.warning, "%s"))
+        add_templates(job, request, report=partial(_log.warning, "%s"))
     if job.example:
         from swarm.crawler.by_example.job import learn_selectors
 

@@ -22,6 +22,7 @@ from typing import IO, Any, Final, cast
 import attrs
 import orjson
 
+from swarm import __version__
 from swarm.client import Client, Receipt
 from swarm.content.calls import LOCAL_KIND
 from swarm.content.manifest import RENDER_LABEL
@@ -390,12 +391,13 @@ def _build_environment(settings: LocalSettings, directory: Path, environment: Ma
 
 def _join(settings: LocalSettings, directory: Path, environment: dict[str, str]) -> LocalClient | None:
     """Connect to the root or start it, and start the workers. Return None if the last root is still stopping."""
+    _check_release(directory)
     homes = _find_unused_directories(directory, settings.workers)
     try:
         root = _Root(Membership(directory / _SOCKET, timeout_s=START_TIMEOUT_S))
     except (FileNotFoundError, ConnectionError):
         if is_locked(directory / "root"):
-            return _join_earlier_release(settings, directory)
+            return None
         root = _start_root(settings, directory, environment, homes)
     with ExitStack() as cleanup:
         cleanup.callback(root.leave)
@@ -411,11 +413,11 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
         if not root.introduce(_describe_program(settings, addresses, environment), directory):
             return None
         info = orjson.loads((directory / _READY).read_bytes())
-        if root.process is None and _find_running(directory / _READY) is None:
+        if root.process is None and not _accepts_connections(info["local_url"]):
             raise _in_use("its network cannot be reached from here, as from another container")
         client = LocalClient(
-            _get_local_url(info),
-            _read_operator_key(info),
+            info["local_url"],
+            Path(info["operator_key_file"]).read_text().strip(),
             programs,
             info["join_link"] if workers else None,
             is_shared=settings.share,
@@ -429,19 +431,19 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
             client.pause_others()
         for worker in workers:
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
-                stdin.write(f"{info['join_link'].replace(info['door'], _get_local_url(info), 1)}\n".encode())
+                stdin.write(f"{info['join_link'].replace(info['door'], info['local_url'], 1)}\n".encode())
         _wait_for_workers(client, addresses, renders=settings.render)
         cleanup.pop_all()
     return client
 
 
-def _join_earlier_release(settings: LocalSettings, directory: Path) -> LocalClient | None:
-    """Connect to a root that cannot be shared. One that is stopping has no ready file."""
-    if (running := _find_running(directory / _READY)) is None:
-        return None
-    if settings.workers:
-        raise _in_use("it is from an earlier release")
-    return LocalClient(_get_local_url(running), _read_operator_key(running), ChildProcesses(), None)
+def _check_release(directory: Path) -> None:
+    """Raise ``SwarmError`` if the running root is from another release. One that is stopping has no ready file."""
+    if not is_locked(directory / "root"):
+        return
+    with suppress(FileNotFoundError):
+        if orjson.loads((directory / _READY).read_bytes()).get("version") != __version__:
+            raise _in_use(f"its version of task-swarm is not {__version__}")
 
 
 def _in_use(reason: str) -> SwarmError:
@@ -570,23 +572,13 @@ def _wait_for_workers(client: LocalClient, addresses: Collection[str], *, render
         time.sleep(2 * POLL_INTERVAL_S)
 
 
-def _find_running(ready: Path) -> dict[str, Any] | None:
-    """Return the contents of the ready file if its root accepts connections."""
+def _accepts_connections(url: str) -> bool:
+    host, _, port = url.rpartition("://")[2].rpartition(":")
     try:
-        info: dict[str, Any] = orjson.loads(ready.read_bytes())
-        host, _, port = _get_local_url(info).rpartition("://")[2].rpartition(":")
-        with socket.create_connection((host, int(port)), timeout=1.0):
-            return info
-    except (OSError, ValueError, KeyError):
-        return None
-
-
-def _get_local_url(ready: Mapping[str, Any]) -> str:
-    return str(ready.get("local_url") or ready["door"])  # an older root has only the latter
-
-
-def _read_operator_key(ready: Mapping[str, Any]) -> str:
-    return Path(ready["operator_key_file"]).read_text().strip()
+        socket.create_connection((host, int(port)), timeout=1.0).close()
+    except OSError:
+        return False
+    return True
 
 
 def _free_port() -> int:

@@ -124,13 +124,8 @@ def remove_variable_words(message: str) -> str:
 
 
 def names_unknown_field(message: str) -> bool:
-    """Return whether a request's decoder rejected a field that it does not know."""
+    """Return whether the decoder of a task's spec rejected a field that it does not know."""
     return "unknown field" in message
-
-
-def requires_urls(message: str) -> bool:
-    """Return whether an older root's request decoder rejected a task because it has no URLs."""
-    return "required field `urls`" in message
 
 
 def read_revocation_reason(close_reason: str) -> str:

@@ -15,12 +15,22 @@ from typing import Any
 from urllib.parse import parse_qsl, urlsplit
 
 import httpx
+import msgspec
+from msgspec.structs import replace
 
 from swarm.content.car import encode_car
 from swarm.content.cid import build
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
+from swarm.crawler.reports.status import report_status
+from swarm.protocol.archives import NO_TASKS, ArchivePage, describe_task, extend_digest, sign_summary, summarize_job
+from swarm.wire import FieldsView, JobProgress, JobView, TaskView, encode
+from swarm.wire.jobs import SiteWait
+from swarm.wire.payments import JobCost
+from swarm.wire.summaries import CallSummary
 
 KEY = "key-of-alice"
+#: The seed of the swarm key, which signs archives.
+SEED = bytes(range(32))
 WORKER, OTHER = "0x" + "a1" * 20, "0x" + "b2" * 20
 
 
@@ -50,8 +60,6 @@ class FakeApi:
         self.on_results: Callable[[str], object] = lambda job: None
         #: Called with each requested CID.
         self.on_content: Callable[[str], object] = lambda cid: None
-        #: Older roots serve only one block per request.
-        self.supports_batches = True
         #: Called with the number of tasks in each accepted submission.
         self.on_submit: Callable[[int], object] = lambda count: None
 
@@ -154,8 +162,12 @@ class FakeApi:
                 finished = [task for task in self.tasks.values() if task["job"] == job and task["status"] != "pending"]
                 rows = [{**task, "task": task["id"]} for task in finished]
                 return self._page(rows, query)
+            case ["GET", "v1", "jobs", job, name] if job in self.jobs and (view := self._describe(job, name)):
+                return 200, encode({"data": view})
+            case ["GET", "v1", "workers"]:
+                return self._page([], query)
             case ["GET", "v1", "tasks"]:
-                matches = self.tasks.values()
+                matches = [task for task in self.tasks.values() if task["id"].endswith(query.get("id_suffix", ""))]
                 rows = [task for task in matches if query.get("job", task["job"]) == task["job"]]
                 return self._page(
                     [task for task in rows if query.get("status", task["status"]) == task["status"]], query
@@ -186,7 +198,7 @@ class FakeApi:
             case ["POST", "v1", "tasks", task, "cancel" | "replay" as verb] if task in self.tasks:
                 self._change([task], verb)
                 return _data({"task": task, "fence": 0, "status": self.tasks[task]["status"]})
-            case ["POST", "v1", "contents"] if self.supports_batches:
+            case ["POST", "v1", "contents"]:
                 matches = [cid for cid in json.loads(body)["cids"] if cid in self.blocks]
                 for cid in matches:
                     self.on_content(cid)
@@ -197,6 +209,29 @@ class FakeApi:
                 return 200, self.blocks[cid]
             case _:
                 return _error(404, "not_found", f"{path} was not found")
+
+    def _describe(self, job: str, name: str) -> object:
+        """Return the response to ``GET /v1/jobs/JOB/NAME``, or None for an unknown name."""
+        status = msgspec.convert(self.job_view(job), JobView)
+        tasks = [msgspec.convert(task, TaskView) for task in self.tasks.values() if task["job"] == job]
+        match name:
+            case "archive":
+                numbered = (replace(task, position=number) for number, task in enumerate(tasks, 1))
+                lines = [encode(describe_task(task)) for task in numbered]
+                summary = sign_summary(SEED, summarize_job(status, extend_digest(NO_TASKS, lines)))
+                return ArchivePage(tuple(map(msgspec.Raw, lines)), summary=summary)
+            case "calls":
+                return CallSummary()
+            case "cost":
+                return JobCost(cost_wei="0", rewards=0)
+            case "fields":
+                return FieldsView(job)
+            case "progress":
+                waiting = {task.host: task.id for task in reversed(tasks) if task.status == "pending"}
+                return JobProgress(job, (), tuple(SiteWait(host, 1, task, 0.0) for host, task in waiting.items()))
+            case "report":
+                return report_status(status)
+        return None
 
     def _change(self, tasks: list[str], verb: str) -> int:
         source, to = {"cancel": ("pending", "cancelled"), "replay": ("failed", "pending")}[verb]

@@ -22,7 +22,7 @@ import trio
 
 from swarm.api.calls import REQUEST_TIMEOUT_S, call
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
-from swarm.api.parts import BodySplitter, explain_part_error, transfer_time_s
+from swarm.api.parts import BodySplitter, transfer_time_s
 from swarm.api.proxy import create_http_client
 from swarm.api.session import Push, Session, run_session
 from swarm.api.trust import RootTrust
@@ -259,10 +259,7 @@ class ApiClient(ApiMember):
             transfer = self._splitter.split(body)
             try:
                 for part_path, part in transfer.parts:
-                    try:
-                        await send("PUT", url + part_path, body=part)
-                    except ApiError as exc:
-                        raise explain_part_error(url, exc) from None
+                    await send("PUT", url + part_path, body=part)
                 return await send("POST", url + path, body=transfer.body, headers=transfer.headers)
             except ApiError as exc:
                 self._splitter.handle_error(url, transfer, exc)
@@ -294,7 +291,7 @@ class ApiClient(ApiMember):
         return self._decode(body, RobotsAnswer)
 
     async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
-        """Get the rules of several origins. ``RobotsClient`` handles missing results and older roots."""
+        """Get the rules of several origins. ``RobotsClient`` handles missing results."""
         request = encode(RobotsBatchRequest(origins=origins, **downloads))
         body = await self._post("/v1/robots/batch", request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsBatchResponse)

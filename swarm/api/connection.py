@@ -16,10 +16,8 @@ from swarm.api.parts import transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode
 from swarm.net.backoff import backoff
-from swarm.stored_text import names_unknown_field, requires_urls
 from swarm.wire import decode
 
-#: HTTP statuses with which an older root responds to an endpoint that it does not have.
 UNSUPPORTED_STATUSES: Final = frozenset({404, 405})
 RETRY_STATUSES: Final = frozenset({429, 503})
 INITIAL_RETRY_DELAY_S: Final = 0.25
@@ -42,15 +40,6 @@ T = TypeVar("T")
 class _ListPage(msgspec.Struct, frozen=True):
     items: list[msgspec.Raw]
     next: str | None = None
-
-
-def _explain_old_root(error: ApiError) -> None:
-    """Add a hint to the errors of an older root's request decoder, which all have the same code."""
-    if names_unknown_field(str(error)):
-        error.hint = "the root is too old for this option; ask its operator to upgrade it"
-    elif requires_urls(str(error)):
-        error.hint = "this root is too old for tasks without URLs; ask its operator to upgrade it"
-        error.add_note(error.hint)
 
 
 def _measure_upload_s(body: bytes | None) -> float:
@@ -138,7 +127,6 @@ class Connection:
                 error, delay_s = exc, next(delays)
             except ApiError as exc:
                 self._has_responded = True
-                _explain_old_root(exc)
                 is_untried = exc.code in _ROOT_ERRORS and self._move_from(http, tried)
                 if exc.code == RefusalCode.IPFS_UNAVAILABLE and self._failover is not None:
                     self._reported_url = self._failover.http.url  # the store failed, so do not blame the root

@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 import attrs
 
-from swarm.api.connection import PAGE_SIZE, UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import PAGE_SIZE, Connection
 from swarm.api.results import MAX_CONTENT_BYTES, ManifestDecoder, Result, raise_if_outage, read_ref, result_of
 from swarm.content.car import CarReader
 from swarm.content.cid import LEAF_BYTES, is_raw, verify_block
@@ -74,7 +74,6 @@ class ContentReader:
 
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
-        self._supports_batches = True
         self.has_own_root = False
 
     def read(self, cid: Cid, max_bytes: int = MAX_CONTENT_BYTES, *, blocks: Mapping[Cid, bytes] | None = None) -> bytes:
@@ -189,18 +188,15 @@ class ContentReader:
     def fetch_blocks(self, cids: Sequence[Cid]) -> dict[Cid, bytes]:
         """Download unverified blocks, until there are ``BATCH_BYTES`` of them.
 
-        Those that the root lacks are missing, or all of them with an older root.
+        Any that this request does not bring are missing. Reading them one by one then reports the cause.
         """
         blocks: dict[Cid, bytes] = {}
-        while len(cids) > 1 and self._supports_batches and sum(map(len, blocks.values())) < BATCH_BYTES:
+        while len(cids) > 1 and sum(map(len, blocks.values())) < BATCH_BYTES:
             try:
                 body = encode({"cids": cids[:MAX_CONTENTS_PER_CALL]})
                 blocks.update(CarReader().feed(self._connection.send("POST", "/v1/contents", body=body)))
-            except ApiError as exc:
+            except (ApiError, MalformedInput) as exc:
                 raise_if_outage(exc)
-                self._supports_batches = exc.status not in UNSUPPORTED_STATUSES
-            except MalformedInput:
-                self._supports_batches = False
             # A response is limited in size, so request the rest for as long as that makes progress.
             missing = [cid for cid in cids if cid not in blocks]
             cids = missing if len(missing) < len(cids) else ()

@@ -1,7 +1,7 @@
 """The one way to follow a job's results: the ``completions`` long poll, whose responses include the job's status.
 
-Polling the list of results is the fallback, for a root that is too old and for a job with archived tasks. The list also
-fills any gap at the end, which remains if the root archives or restores tasks while the client is disconnected.
+Polling the list of results is the fallback, for a job with archived tasks and for an archive file. The list also fills
+any gap at the end, which remains if the root archives or restores tasks while the client is disconnected.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import Connection
 from swarm.api.job_polling import Interval, SeenTasks, check_paused, poll_finished_tasks
 from swarm.errors import ApiError
 from swarm.model import Cid, JobId, RefusalCode
@@ -24,11 +24,10 @@ WAIT_S: Final = 1
 #: A pause between two requests, followed by a full wait.
 MAX_STATUS_AGE_S: Final = 2.0
 _PAGE_SIZE: Final = 500
-#: After this many responses in a row that only skip events, the list is faster. Roots before 0.3.0 would need 20,000
-#: requests to cross the event IDs that a restore leaves unused.
+#: After this many responses in a row that only skip events, the list is faster.
 MAX_SKIPS: Final = 20
-#: The job has archived tasks, or too many of the API key's requests are waiting already.
-_FALLBACK_CODES: Final = frozenset({RefusalCode.WRONG_STATUS, RefusalCode.RATE_LIMITED})
+#: The job has archived tasks or is in an archive file, or too many of the API key's requests are waiting already.
+_FALLBACK_CODES: Final = frozenset({RefusalCode.WRONG_STATUS, RefusalCode.NOT_FOUND, RefusalCode.RATE_LIMITED})
 
 
 class Finished(NamedTuple):
@@ -137,7 +136,7 @@ class Follower:
                     self._connection, self._job, cursor, wait_s=self._wait_s, with_blocks=with_blocks
                 )
             except ApiError as exc:
-                if exc.status in UNSUPPORTED_STATUSES or exc.code in _FALLBACK_CODES:
+                if exc.code in _FALLBACK_CODES:
                     return
                 raise
             self.is_reading = bool(page.items)
@@ -155,7 +154,7 @@ class Follower:
             yield Finished(views, {})
 
     def _read_status(self, page: Completions) -> JobView:
-        """Return the status in a response. Roots before 0.3.0 send none, and neither does a busy open job."""
+        """Return the status in a response. That of a busy open job has none."""
         if page.job is not None:
             return self._accept_status(page.job)
         if (page.items or page.has_more) and not page.done and (status := self.recent_status):

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from swarm.api.address import is_https, split_key_id
-from swarm.api.parts import BodySplitter, RejectedByProxy, explain_part_error, transfer_time_s
+from swarm.api.parts import BodySplitter, RejectedByProxy, transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.model import AGENT
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
@@ -240,17 +240,11 @@ class ApiHttp:
             transfer = self._splitter.split(body)
             try:
                 for part_path, part in transfer.parts:
-                    self._put_part(http, part_path, part)
+                    self._open(http, "PUT", part_path, content=part).read()
                 all_headers = {**headers, **transfer.headers}
                 return self._open(http, method, path, content=transfer.body, headers=all_headers, **options)
             except ApiError as exc:
                 self._splitter.handle_error(self.url, transfer, exc)
-
-    def _put_part(self, http: httpx.Client, path: str, part: bytes) -> None:
-        try:
-            self._open(http, "PUT", path, content=part).read()
-        except ApiError as exc:
-            raise explain_part_error(self.url, exc) from None
 
     def _open(self, http: httpx.Client, method: str, path: str, **options: Any) -> httpx.Response:
         """Return a successful response, which the caller must read or close."""

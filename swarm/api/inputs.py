@@ -15,12 +15,12 @@ from typing import Final
 
 import attrs
 
-from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import Connection
 from swarm.content.car import CAR_TYPE, encode_car
 from swarm.content.cid import LEAF_BYTES, is_raw, iter_blocks, raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import TreeArchive
-from swarm.errors import ApiError, ConfigurationError, UnsupportedValue
+from swarm.errors import ConfigurationError, UnsupportedValue
 from swarm.model import Cid, JobId
 from swarm.protocol.inputs import MAX_INPUT_BYTES, InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL, encode
@@ -131,19 +131,13 @@ def _upload(connection: Connection, job: JobId, source: _Source, layout: _Layout
             raise _build_changed_error(source.name)
         return cid, leaf
 
-    try:
-        missing = list(layout.leaves)
-        if layout.size_bytes <= _MAX_WHOLE_BYTES or len(missing) <= LEAVES_PER_REQUEST:  # asking would save little
-            upload_blocks(connection, job, layout.root, [*map(read_leaf, missing), *layout.nodes])
-        else:
-            missing = reuse_blocks(connection, job, layout.root, dict.fromkeys(missing, LEAF_BYTES))
-            for blocks in _group_blocks(missing, read_leaf, layout.nodes):
-                upload_blocks(connection, job, layout.root, blocks)
-    except ApiError as exc:
-        if exc.status in UNSUPPORTED_STATUSES:
-            connection.send("GET", f"/v1/jobs/{job}")  # raises if it is the job that does not exist
-            exc.hint = "this root is too old for inputs; ask its operator to upgrade it"
-        raise
+    missing = list(layout.leaves)
+    if layout.size_bytes <= _MAX_WHOLE_BYTES or len(missing) <= LEAVES_PER_REQUEST:  # asking would save little
+        upload_blocks(connection, job, layout.root, [*map(read_leaf, missing), *layout.nodes])
+    else:
+        missing = reuse_blocks(connection, job, layout.root, dict.fromkeys(missing, LEAF_BYTES))
+        for blocks in _group_blocks(missing, read_leaf, layout.nodes):
+            upload_blocks(connection, job, layout.root, blocks)
     return ContentRef(layout.root, layout.size_bytes)
 
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 
-from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import Connection
 from swarm.api.content import ContentReader, Page, split_views
 from swarm.api.following import Follower, list_completions
 from swarm.api.results import Result
@@ -86,19 +86,14 @@ class OpenJobCalls:
             max_running=max_running,
         )
         headers = {"Idempotency-Key": uuid.uuid4().hex}
-        try:
-            return self._connection.call("POST", "/v1/jobs", JobView, body=encode(job), headers=headers).id
-        except ApiError as exc:
-            if exc.status in UNSUPPORTED_STATUSES:
-                exc.hint = "this root is too old for open jobs; ask its operator to upgrade it"
-            raise
+        return self._connection.call("POST", "/v1/jobs", JobView, body=encode(job), headers=headers).id
 
     def close_job(self, job: JobId) -> JobView:
         """Close an open job. It is done as soon as its remaining tasks have finished."""
         return self._connection.call("POST", f"/v1/jobs/{job}/close", JobView)
 
     def _send_heartbeat(self, job: JobId, *, is_drop_in: bool) -> None:
-        """Postpone a job's expiry. Errors are ignored, because an older root does not know the request."""
+        """Postpone a job's expiry. Errors are ignored, because the next heartbeat follows soon."""
         with contextlib.suppress(ApiError, ApiUnreachable):
             self._connection.send("POST", f"/v1/jobs/{job}/heartbeat", body=encode(Heartbeat(is_drop_in)))
 
@@ -130,7 +125,7 @@ class OpenJobCalls:
         upload_blocks(self._connection, job, root, blocks)
 
     def _upload_small_inputs(self, job: JobId, inputs: Mapping[Cid, bytes]) -> None:
-        """Upload inputs of one block each, by their CIDs, in one request of up to 4 MiB. It needs a root of 0.4.0."""
+        """Upload inputs of one block each, by their CIDs, in one request of up to 4 MiB."""
         body = b"".join(encode_car(inputs.items()))
         self._connection.send("POST", f"/v1/jobs/{job}/small-inputs", body=body, headers={"Content-Type": CAR_TYPE})
 

@@ -87,13 +87,3 @@ class BodySplitter:
         if rejected_bytes <= MIN_PART_BYTES:
             raise RejectedByProxy(f"{error}, although the body has only {rejected_bytes} bytes") from error
         self._part_bytes = max(MIN_PART_BYTES, min(rejected_bytes // 2, self._part_bytes or MAX_PART_BYTES))
-
-
-def explain_part_error(url: str, error: ApiError) -> ApiError:
-    """Return the error to raise for a failed part. Older roots do not have the endpoint."""
-    if error.code != RefusalCode.NOT_FOUND:
-        return error
-    message = f"a proxy in front of {url} rejects large requests (HTTP 413), and the root is too old to accept parts"
-    too_large = ApiError(RefusalCode.BODY_TOO_LARGE, message, status=HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
-    too_large.hint = f"upgrade the root, or {BODY_LIMIT_HINT}"
-    return too_large

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterable
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ConfigurationError
 from swarm.formatting.ids import FULL_ID, PART_OF_ID, shorten_id
 
 if TYPE_CHECKING:
@@ -51,12 +50,7 @@ def match_task(list_tasks: Callable[..., Iterable[TaskView]], reference: str) ->
         return reference
     if not PART_OF_ID.fullmatch(reference):
         return None
-    try:
-        ids = [task.id for task in list_tasks(id_suffix=reference)]
-    except ApiError as exc:
-        if exc.status != HTTPStatus.BAD_REQUEST:
-            raise
-        ids = [task.id for task in list_tasks() if task.id.endswith(reference)]  # an older root cannot search
+    ids = [task.id for task in list_tasks(id_suffix=reference)]
     if len(ids) > 1:
         raise ConfigurationError(f"{reference} matches several tasks", hint=f"pass a full ID: {', '.join(ids)}")
     return next(iter(ids), None)

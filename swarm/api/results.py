@@ -18,7 +18,7 @@ from swarm.content.packed_results import convert_packed
 from swarm.content.serialization.records import is_binary
 from swarm.content.task_names import name_result
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
-from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, Status, TaskId
+from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, RefusalCode, Status, TaskId
 from swarm.stored_text import read_original_task
 from swarm.wire import MAX_MANIFEST_BYTES, ResultView
 
@@ -47,13 +47,13 @@ class Result:
         records: The records extracted from all of the task's URLs. Empty for task kinds that extract nothing.
         broken: The records that failed the job's schema. Each has the validation error in ``_detail``.
         problem: An error message if the result could not be read or did not match its CID.
-        finished_at: The Unix time at which the task finished. None if the root is too old to report it.
+        finished_at: The Unix time at which the task finished. Some archives do not record it.
         role: ``list``, ``detail`` or ``file`` in a crawl with detail pages, downloads or unique rows. Only list pages
             have records, which include the fields of their detail pages.
         files: The CID of each downloaded file, screenshot or file that a function returned, by relative path.
         repeated_rows: The number of records that were removed because they are not unique.
         rows_without_key: The number of records that were kept because their unique fields are empty.
-        position: Increases in the order in which tasks were queued. 0 if the root is too old to report it.
+        position: Increases in the order in which tasks were queued.
         raw_record: The record of a function call as it is stored, in the JSON or the binary encoding.
         report: The exception, causes and output of a failed call, in the format that ``Pool`` reads.
         worker: The address of the worker that sent ``report``.
@@ -118,8 +118,10 @@ def find_original(result: Result) -> TaskId | None:
 
 
 def raise_if_outage(error: Exception) -> None:
-    """Raise an error that means that the root or its store is down, so that an intact result is not skipped."""
-    if isinstance(error, ApiError) and error.status == HTTPStatus.SERVICE_UNAVAILABLE:
+    """Raise an error that means that the root cannot serve this client, so that an intact result is not skipped."""
+    if not isinstance(error, ApiError):
+        return
+    if error.status == HTTPStatus.SERVICE_UNAVAILABLE or error.code == RefusalCode.VERSION_UNSUPPORTED:
         raise error
 
 

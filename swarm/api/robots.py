@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable
-from http import HTTPStatus
 from typing import Final
 
 import attrs
@@ -22,8 +21,6 @@ from swarm.wire.fetching import MAX_DOWNLOADED_RULES_CHARS, MAX_ROBOTS_ORIGINS, 
 #: The time for the other tasks from the same poll to join a batch.
 _COLLECT_S: Final = 0.005
 _BATCH_INTERVAL_S: Final = 0.05
-#: Roots without the batch endpoint fetch no more files than this at once.
-_MAX_SINGLE_LOOKUPS: Final = 64
 #: Keeps a request within the size that the root accepts.
 _MAX_BATCH_CHARS: Final = 256 * 1024
 
@@ -49,11 +46,6 @@ class RobotsClient:
         self._api = api
         self._open_batch: _Batch | None = None
         self._sent_at = -math.inf
-        #: The session whose root has no batch endpoint. The next session may reach an upgraded root.
-        self._unsupported_session: int | None = None
-        #: The same for a root that cannot delegate downloads.
-        self._undelegating_session: int | None = None
-        self._single_lookups = trio.Semaphore(_MAX_SINGLE_LOOKUPS)
 
     async def get_rules(self, origin: str, download: Callable[[], Awaitable[str | None]] | None = None) -> RobotsAnswer:
         """Return an origin's rules, like ``ApiClient.robots``. The caller must set a timeout.
@@ -63,7 +55,7 @@ class RobotsClient:
             download: Downloads the rules if the root asks for that. It returns None if it fails.
         """
         rules = None
-        while self._unsupported_session != self._api.sessions:
+        while True:
             batch = self._open_batch if self._open_batch and not self._open_batch.is_full else _Batch()
             batch.origins.add(origin)
             batch.can_download |= download is not None
@@ -78,23 +70,15 @@ class RobotsClient:
                 raise result
             if result is not None:
                 return result
-        async with self._single_lookups:
-            return await self._api.robots(origin)
 
     async def _run(self, batch: _Batch) -> None:
-        downloads = {}
         try:
             await self._collect(batch)
-            if (batch.can_download or batch.downloaded) and self._undelegating_session != self._api.sessions:
-                downloads = {"can_download": batch.can_download, "downloaded": batch.downloaded}
-            response = await self._api.robots_batch(tuple(batch.origins), **downloads)
+            response = await self._api.robots_batch(
+                tuple(batch.origins), can_download=batch.can_download, downloaded=batch.downloaded
+            )
         except (ApiError, ApiUnreachable) as exc:
-            if isinstance(exc, ApiError) and exc.status == HTTPStatus.NOT_FOUND:
-                self._unsupported_session = self._api.sessions
-            elif isinstance(exc, ApiError) and exc.status == HTTPStatus.BAD_REQUEST and downloads:
-                self._undelegating_session = self._api.sessions
-            else:
-                batch.results.update(dict.fromkeys(batch.origins, exc))
+            batch.results.update(dict.fromkeys(batch.origins, exc))
         else:
             batch.delegated = response.delegated
             batch.results.update(response.rules)

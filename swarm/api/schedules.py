@@ -76,7 +76,7 @@ class ScheduleCalls:
             raise MalformedInput(f"invalid schedule name {name!r}: use letters, digits, _, . and -, as in my-shop")
         first, *rest = _build_submissions(tasks, **job_options)
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
-        body = encode({"name": name, **timing, "submission": first, "paused": bool(rest), **_output_field(output)})
+        body = encode({"name": name, **timing, "submission": first, "paused": bool(rest), "output": _to_output(output)})
         view = self._connection.call("POST", "/v1/schedules", ScheduleView, body=body)
         return self._upload_parts(name, rest, paused=False) if rest else view
 
@@ -122,7 +122,7 @@ class ScheduleCalls:
             paused = self.schedule(name).paused_at is not None
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
         changes = {**timing, "paused": True if rest else paused, "submission": first}
-        changes |= {**_output_field(output), "no_output": no_output or None}
+        changes |= {"output": _to_output(output), "no_output": no_output or None}
         body = encode({field: value for field, value in changes.items() if value is not None})
         view = self._connection.call("POST", _path(name), ScheduleView, body=body)
         return self._upload_parts(name, rest, paused=bool(paused)) if rest else view
@@ -159,11 +159,8 @@ def _path(name: str) -> str:
     return f"/v1/schedules/{quote(name, safe='')}"
 
 
-def _output_field(output: str | ScheduleOutput | None) -> dict[str, Any]:
-    """Return the request field for an output. It is omitted if unset, because older roots reject it."""
-    if output is None:
-        return {}
-    return {"output": ScheduleOutput(location=output) if isinstance(output, str) else output}
+def _to_output(output: str | ScheduleOutput | None) -> ScheduleOutput | None:
+    return ScheduleOutput(location=output) if isinstance(output, str) else output
 
 
 def _build_submissions(

@@ -50,7 +50,7 @@ def new_job_fields(
 
 
 def common_fields(*, request: RequestOptions | None, trusted_only: bool) -> dict[str, Any]:
-    """Return the fields that every submission of a job repeats. Unset ones are omitted for older roots."""
+    """Return the fields that every submission of a job repeats. Idempotency keys depend on their encoding."""
     return {key: value for key, value in {"request": request, "trusted_only": trusted_only}.items() if value}
 
 

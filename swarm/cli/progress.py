@@ -7,7 +7,6 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
@@ -33,8 +32,6 @@ if TYPE_CHECKING:
 STALLED_AFTER_S: Final = 5.0
 #: The interval at which the terminal display checks which hosts the job is waiting for.
 HOST_CHECK_INTERVAL_S: Final = 3.0
-#: Limits on the number of tasks to inspect and of hosts to report.
-MAX_INSPECTED_TASKS: Final = 200
 MAX_REPORTED_HOSTS: Final = 3
 POLL_INTERVAL_S: Final = 1.0
 #: Piped output gets the first few updates immediately, then one per interval.
@@ -103,10 +100,8 @@ def _open_display(client: Client, job: str, *, only_problems: bool = False) -> I
 def _forecast(client: Client, job: str) -> Forecast:
     """Create a forecast from the job's history."""
     now = time.monotonic()
-    with contextlib.suppress(ApiError):  # an older root
-        samples = client.progress(job).samples[:-1]  # the last sample is current, and the display adds its own
-        return Forecast(Sample(now - sample.ago_s, sample.ended, sample.total) for sample in samples)
-    return Forecast()
+    samples = client.progress(job).samples[:-1]  # the last sample is current, and the display adds its own
+    return Forecast(Sample(now - sample.ago_s, sample.ended, sample.total) for sample in samples)
 
 
 class _LogDisplay:
@@ -234,26 +229,18 @@ class WaitingHost(NamedTuple):
 
 def find_waiting_hosts(client: Client, job: str, forecast: Forecast) -> list[WaitingHost]:
     """Return the first few hosts that a job is waiting for, and update the forecast with the longest wait."""
-    first_tasks: dict[str, TaskId] = {}
-    try:
-        waits = client.progress(job).sites
-    except ApiError:  # an older root
-        for status in (Status.PENDING, Status.WAITING):
-            for task in islice(client.tasks(job=job, status=status), MAX_INSPECTED_TASKS):
-                first_tasks.setdefault(task.host, task.id)
-    else:
-        first_tasks = {site.host: site.task for site in waits}
-        forecast.slowest_s = max((site.lasts_s for site in waits), default=0.0)
+    waits = client.progress(job).sites
+    forecast.slowest_s = max((site.lasts_s for site in waits), default=0.0)
     sites = []
-    for host, id_ in islice(first_tasks.items(), MAX_REPORTED_HOSTS):
+    for wait in waits[:MAX_REPORTED_HOSTS]:
         with contextlib.suppress(ApiError):  # the task no longer exists
-            response = client.why(id_)
+            response = client.why(wait.task)
             reason = _wait_reason(response)
             refusals = [worker.get("refusal") for worker in response.get("workers") or ()]
             is_held = response.get("status") in (Status.PENDING, Status.WAITING) and None not in refusals
-            sites.append(
-                WaitingHost(id_, reason if len(first_tasks) == 1 or host in reason else f"{host}: {reason}", is_held)
-            )
+            if len(waits) > 1 and wait.host not in reason:
+                reason = f"{wait.host}: {reason}"
+            sites.append(WaitingHost(wait.task, reason, is_held))
     return sites
 
 

@@ -89,7 +89,7 @@ class ResponseHead(Response, frozen=True):
 
     url: Url
     head: Annotated[str, Meta(max_length=MAX_HEADS_CHARS)]
-    #: The request's method. Older versions did not record it.
+    #: The request's method. Results stored by earlier releases do not record it.
     method: Annotated[str, Meta(pattern=r"\A[A-Z]{1,16}\Z")] = "GET"
 
 
@@ -123,7 +123,7 @@ class UrlOutcome(Response, frozen=True):
     change: Change | None = None
     #: The CIDs that were reused from a previous result instead of being fetched again.
     taken_over: Annotated[tuple[CidText, ...], Meta(max_length=16)] = ()
-    #: The response heads of the redirect chain, in order. Empty in results of older versions.
+    #: The response heads of the redirect chain, in order. Empty in results stored by the first releases.
     answers: Annotated[tuple[ResponseHead, ...], Meta(max_length=100)] = ()
     reason: ReasonText | None = None
     detail: DetailText = ""
@@ -154,11 +154,11 @@ class UrlOutcome(Response, frozen=True):
     differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()
     #: The effects of a call that its worker undoes (``swarm.content.call_reports.Undone``).
     undone: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()
-    #: What sent code has met on its worker. Workers before 0.4.0 do not report it.
+    #: What sent code has met on its worker.
     environment: EnvironmentReport | None = None
     #: It replaces ``output`` for a call with ``relays_output``.
     relayed: RelayedOutput | None = None
-    #: Whether an HTML document has its ``</html>``. None for any other response, and before 0.7.0.
+    #: Whether an HTML document has its ``</html>``. None for any other response, and in results stored before 0.7.0.
     has_closing_tag: bool | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:

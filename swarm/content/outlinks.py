@@ -24,7 +24,7 @@ class Fingerprint(Response, frozen=True, kw_only=True):
 
     #: Digest of the words and images, without numbers. All empty pages of a calendar share it. See ``text``.
     template: _Digest = ""
-    #: Digest of the headings and rows. It stands for ``content`` if that is empty, as it is before 0.4.0.
+    #: Digest of the headings and rows. It stands for ``content`` if that is empty, as in results stored before 0.4.0.
     outline: _Digest = ""
     #: The target of ``rel=canonical``.
     canonical: Url | None = None

@@ -153,7 +153,7 @@ class Step(Response, frozen=True, kw_only=True):
     spelling: Url | None = None
     #: The request is the same as the previous one, so only the site can know the position. Set by the root.
     is_repeat: bool = False
-    #: The state after the previous page. Set by the root, unless it or that page's worker is an older release.
+    #: The state after the previous page. Set by the root. Tasks stored by earlier releases may lack it.
     progress: Progress | None = None
     #: Digests of the markup of the records that ``auto:list`` found on an earlier page.
     pattern: Annotated[str, Meta(max_length=500, pattern=r"\A[0-9a-f/ ]*\Z")] = ""

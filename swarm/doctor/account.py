@@ -7,13 +7,13 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.client import Client
-from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S, VERSION_HINT
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.formatting.shell import quote
 from swarm.formatting.sizes import format_bytes
 from swarm.jobs.code_workers import explain_empty_job
-from swarm.model import Role, Status
+from swarm.model import RefusalCode, Role, Status
 from swarm.protocol.alerts import UNSAFE_REPLICATION
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS
 
@@ -31,7 +31,10 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
         except ApiUnreachable:
             return  # reported by the connectivity check
         except ApiError as exc:
-            yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {quote(url)}")
+            if exc.code == RefusalCode.VERSION_UNSUPPORTED:
+                yield from_error("version", exc, VERSION_HINT)
+            else:
+                yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {quote(url)}")
             return
         yield ok("key", f"valid; owner {account.owner}, role {account.role}")
         yield from _check_funds(account)
@@ -81,7 +84,7 @@ def _check_swarm(status: Mapping[str, Any]) -> Iterator[Finding]:
     if status["awaiting_funding"]:
         message = f"{status['awaiting_funding']} accounts have earned more than the on-chain funds cover"
         yield wrong("payments", message, "swarm-root deposit AMOUNT")
-    free_bytes = status.get("store_free_bytes")  # older roots omit this field
+    free_bytes = status.get("store_free_bytes")
     if free_bytes is not None:
         message = f"{free_bytes / 1000**3:.1f} GB free for results"
         hint = "raise --max-disk, add disk space, or run swarm-root gc"

@@ -45,6 +45,7 @@ EXPIRY_WARNING_S: Final = 14 * 86_400.0
 #: The limit on additional root URLs to try.
 MAX_ENDPOINTS: Final = 4
 
+VERSION_HINT: Final = "install the root's version, or ask its operator to upgrade the root if that is older"
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
 _UNKNOWN_ISSUER: Final = (
     "if the root runs with --tls, add #KEYID to its URL; otherwise, ask the operator to renew the certificate, "
@@ -133,7 +134,7 @@ def _check_version(root_version: str) -> Finding:
     message = f"the root runs {root_version or 'an unknown version'}, this machine {__version__}"
     if root_version.split(".")[:2] == __version__.split(".")[:2]:
         return ok("version", message)
-    return warning("version", message, "upgrade the older one; a worker can be at most one release ahead of its root")
+    return warning("version", message, VERSION_HINT)
 
 
 def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:
@@ -184,7 +185,7 @@ def _check_clock(date: str, ledger_time: str) -> Finding:
 
 
 def _check_ledger_time(header: str) -> Finding:
-    """Compare ledger time with this machine's clock. Older roots do not send it."""
+    """Compare ledger time with this machine's clock. A proxy may have removed the header."""
     if not header.isdecimal():
         return ok("clock", "in sync with the root")
     ahead_s = float(header) - time.time()

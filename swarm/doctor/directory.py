@@ -16,11 +16,11 @@ from msgspec import Meta
 from swarm.api.address import add_key_id, is_https
 from swarm.api.credentials import Membership, read_membership, read_settings
 from swarm.api.http import ApiHttp, decode_data
-from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S, VERSION_HINT
 from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput, UntrustedSettings
-from swarm.model import TERMINAL
+from swarm.model import TERMINAL, RefusalCode
 from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import is_locked, read_address, read_private
@@ -162,7 +162,6 @@ def check_worker(home: Home) -> Iterator[Finding]:
     if home.url is None or home.key is None:
         yield wrong("key", "this worker has not joined a swarm", f"swarm-worker LINK --data {home.path}")
         return
-    diagnostics = None
     try:
         with ApiHttp(home.url, home.key, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
             if _is_other_swarm(api, home.key_id):
@@ -173,13 +172,17 @@ def check_worker(home: Home) -> Iterator[Finding]:
             diagnostics = decode_data(api.send("GET", "/v1/standing"), WorkerDiagnostics)
     except ApiUnreachable:
         return  # reported by the connectivity check
-    except ApiError as exc:  # other errors mean an older root that accepted the key but lacks this endpoint
-        if exc.status in {401, 403}:
+    except ApiError as exc:
+        if exc.code == RefusalCode.VERSION_UNSUPPORTED:
+            yield from_error("version", exc, VERSION_HINT)
+        elif exc.status in {401, 403}:
             address = read_address(home.path)
             yield from_error("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
-            return
+        else:
+            yield from_error("key", exc)
+        return
     yield ok("key", f"{home.url} accepts this worker's key")
-    if is_running and diagnostics is not None:
+    if is_running:
         yield from check_diagnostics(diagnostics)
 
 

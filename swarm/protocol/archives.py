@@ -69,7 +69,7 @@ class JobSummary(Response, frozen=True, kw_only=True):
 
 
 class SignedSummary(Response, frozen=True):
-    """An encoded ``JobSummary``, with the swarm key's signature unless the root was too old to sign."""
+    """An encoded ``JobSummary``, with the swarm key's signature. Some archives of earlier releases have none."""
 
     data: msgspec.Raw
     signature: Signature | None = None

@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from typing import Final, TypeVar
 
 import anyio
-from anyio.abc import ByteStream, SocketStream
+from anyio.abc import ByteStream
 
 from swarm.model import Reason
 from swarm.net.byte_counts import add_transfer
@@ -68,14 +68,6 @@ class Connection(ByteStream):
             raise anyio.EndOfStream
         add_transfer(received_bytes=len(data))
         return data
-
-    async def to_stream(self) -> SocketStream:
-        """Transfer a plain TCP connection to an anyio stream."""
-        try:
-            return await SocketStream.from_socket(self._socket)
-        except BaseException:
-            self.close()
-            raise
 
     def is_idle(self) -> bool:
         """Return whether the connection is open and has no unread data. If not, it must be closed."""
@@ -131,12 +123,6 @@ async def dial(addresses: Sequence[str], port: int, *, timeout_s: float) -> Conn
                 raise MissingAddressFamily(Reason.CONNECT, detail, retryable=True) from exc
             raise
     raise TaskFailed(Reason.TIMEOUT, f"no connection to port {port} within {timeout_s:.0f} s")
-
-
-async def dial_stream(addresses: Sequence[str], port: int, *, timeout_s: float) -> SocketStream:
-    """Connect like ``dial``, but return an anyio stream. This is the released ``swarm.web.guard.dial``."""
-    connection = await dial(addresses, port, timeout_s=timeout_s)
-    return await connection.to_stream()
 
 
 async def _race(addresses: Sequence[str], port: int) -> Connection:

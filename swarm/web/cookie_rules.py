@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 #: The RFC's limits on a cookie's name and value together, and on the value of an attribute.
 MAX_PAIR_BYTES: Final = 4_096
 MAX_ATTRIBUTE_BYTES: Final = 1_024
-#: Stored cookies append this to a host without a dot, and workers of earlier releases expect it.
+#: Stored cookies append this to a host without a dot.
 DOTLESS_SUFFIX: Final = ".local"
 
 _BLANKS: Final = " \t"

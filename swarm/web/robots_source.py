@@ -81,7 +81,7 @@ class RobotsSource:
     async def _load_through_proxy(self, name: str, proxy: str) -> RobotsAnswer:
         """Get an origin's rules through a proxy: from the root if possible, otherwise by downloading them.
 
-        The proxy may accept only workers, and an older root cannot use one.
+        The proxy may accept only workers.
         """
         if (query := self._proxied_query) is not None:
             try:

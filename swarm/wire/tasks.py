@@ -101,7 +101,7 @@ class CrawlRules(Request, frozen=True):
     since: Annotated[str, Meta(pattern=r"^(?:last|[0-9a-f-]{36})$(?!\n)")] | None = None
     follow_nofollow: bool = False
     disabled_guards: Annotated[tuple[CrawlGuard, ...], Meta(max_length=16)] = ()
-    #: The tasks report steps, such as next pages. Older roots would ignore those, so this makes them reject the crawl.
+    #: The tasks report steps, such as next pages.
     has_steps: bool = False
 
 

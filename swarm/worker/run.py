@@ -566,7 +566,6 @@ class _Pipeline:
             browser=resources.browser,
             inputs=inputs,
             can_fetch=lambda kind: get_family(resources.executors.get(kind)).can_fetch,
-            can_negotiate=True,
         )
 
     def _check_lease(self, fence: int) -> None:

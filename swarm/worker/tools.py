@@ -95,7 +95,6 @@ def tools_for(
     browser: SharedBrowser | None = None,
     inputs: Inputs | None = None,
     can_fetch: Callable[[str], bool] = lambda _: True,
-    can_negotiate: bool = False,
 ) -> Callable[[Grant], Tools]:
     """Return a factory that builds the tools for a grant.
 
@@ -117,7 +116,6 @@ def tools_for(
         browser: renders pages, if the owner has turned that on.
         inputs: opens the inputs of tasks.
         can_fetch: returns whether the tasks of a kind get the tools that fetch, render and parse pages.
-        can_negotiate: whether ``get`` takes the ``accept`` argument.
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
@@ -192,8 +190,7 @@ def tools_for(
         if save_cookies is not None and grant.task.cookies is not None:
             cookies = SharedCookies(grant, save_cookies, get_session, losses=losses, watch=get_watch(grant.task.job))
             grant_fetch = partial(cookies.fetch, grant_fetch)
-        if can_negotiate:
-            grant_fetch = NegotiatingFetch(grant_fetch)
+        grant_fetch = NegotiatingFetch(grant_fetch)
         if browser is not None:
             renderer = Renderer(
                 render=partial(render, browser, grant, **shared),

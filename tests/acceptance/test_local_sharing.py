@@ -163,6 +163,17 @@ def test_follower_ends_instead_of_taking_over_a_job(scene: Scene, site: Site) ->
     assert not job["counts"].get("failed")
 
 
+def test_running_swarm_of_another_release_is_refused(scene: Scene, site: Site) -> None:
+    owner = crawl(scene, site, "a", "--allow-private", "on")
+    until(lambda: site.list_agents("/a/"), "a page", guard=[owner])
+    ready = scene.directory / "data/task-swarm/local/ready.json"
+    ready.write_text(json.dumps(json.loads(ready.read_text()) | {"version": "0.0.1"}))
+
+    for program in (start(scene, "ls", "swarm", "ls"), crawl(scene, site, "b", "--allow-private", "on")):
+        assert program.wait(TEST_TIMEOUT_S) == 1
+        assert "another program is using the local swarm, and its version" in program.log.read_text()
+
+
 def test_retried_job_waits_for_its_own_command(scene: Scene, site: Site) -> None:
     def run(name: str, *arguments: str, code: int = 0) -> str:
         program = start(scene, name, "swarm", *arguments)

@@ -156,10 +156,6 @@ def test_api_error_has_code_and_status(client: Client) -> None:
     assert (caught.value.code, caught.value.status) == ("not_found", 404)
 
 
-def test_an_older_root_cancels_no_waiting_tasks(client: Client) -> None:
-    assert client._cancel_waiting_tasks([task_id(1)]) == []
-
-
 def test_foreign_server_is_detected() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(404, html="<h1>nginx</h1>"))
 

@@ -43,7 +43,7 @@ def run_crawl(definition: JobDefinition) -> int:
     def build() -> Submission:
         nonlocal definition
         definition = apply_examples(definition, rules.start, request)  # a resumed job keeps its selectors
-        apply_auto(definition, request, client)
+        apply_auto(definition, request)
         if definition.options.reward_wei:
             check_account(definition, client.account(), len(rules.start), max_pages=rules.max_pages)
         return build_submission(definition, request)

@@ -11,7 +11,6 @@ from swarm.cli.base import EXIT_REFUSED
 from swarm.process.command_line import print_error
 
 if TYPE_CHECKING:
-    from swarm.client import Client
     from swarm.crawler.jobs.definition import JobDefinition
     from swarm.wire import RequestOptions
 
@@ -36,9 +35,9 @@ def apply_examples(
     return learned.job
 
 
-def apply_auto(job: JobDefinition, request: RequestOptions | None, client: Client) -> None:
+def apply_auto(job: JobDefinition, request: RequestOptions | None) -> None:
     """Sample the site of a crawl with ``--auto``. See ``add_templates``."""
     if job.auto:
         from swarm.crawler.by_example.auto import add_templates
 
-        add_templates(job, request, client, report=lambda line: click.echo(line, err=True))
+        add_templates(job, request, report=lambda line: click.echo(line, err=True))

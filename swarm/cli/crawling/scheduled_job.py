@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.cli.base import connect, print_warning
+from swarm.cli.base import print_warning
 from swarm.cli.crawling.crawl_run import check_crawl, select_local_settings
 from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.crawling.job_arguments import COMMANDS, read_command, read_job_file
@@ -39,9 +39,7 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
         request = check_crawl(job)
         rules = build_rules(job)
         warn_of_missing_budget(job, rules.max_pages)
-        if job.auto:
-            with connect() as client:
-                apply_auto(job, request, client)
+        apply_auto(job, request)
         yield build_submission(apply_examples(job, rules.start, request), request, default_name=schedule)
     else:
         with open_list(job) as (urls, request):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
 import click
@@ -14,7 +13,6 @@ from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.call_reports import decode_report
 from swarm.content.calls import read_bundle
 from swarm.content.task_names import measure_elapsed_s, name_task, read_call_number, read_error
-from swarm.errors import ApiError
 from swarm.formatting.counts import format_counts
 from swarm.formatting.durations import format_run_time
 from swarm.formatting.ids import shorten_address, shorten_id
@@ -31,22 +29,8 @@ MAX_OUTPUT_LINES: Final = 20
 
 
 def fetch_summary(client: Client, job: str) -> CallSummary:
-    """Return the summary of a job's calls. It is empty if the root is too old."""
-    try:
-        return client._connection.call("GET", f"/v1/jobs/{job}/calls", CallSummary)
-    except ApiError as exc:
-        if exc.status != HTTPStatus.NOT_FOUND:
-            raise
-    return CallSummary()
-
-
-def load_worker_names(client: Client, job: str) -> dict[str, str]:
-    """Return the names, by address, of the workers that ran a job's latest calls. Requesters may see these."""
-    names: dict[str, str] = {}
-    for worker in fetch_summary(client, job).workers:
-        address = worker.id.partition(":")[0]
-        names[address] = shorten_address(address) if address in names else worker.name
-    return names
+    """Return the summary of a job's calls."""
+    return client._connection.call("GET", f"/v1/jobs/{job}/calls", CallSummary)
 
 
 def describe_run_times(times: RunTimes | None) -> str | None:

@@ -11,7 +11,7 @@ import click
 from swarm.cli.base import EXIT_REFUSED, connect, expect_job, is_logged_in, print_notice
 from swarm.cli.output import format_size
 from swarm.cli.references import find_job
-from swarm.errors import ApiError, ConfigurationError, SwarmError
+from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting.counts import number_of
 from swarm.model import RefusalCode
 from swarm.process.command_line import Command, print_error
@@ -69,8 +69,6 @@ def _delete(client: Client, view: JobView) -> bool:
     try:
         client.delete_job(view.id)
     except ApiError as exc:
-        if exc.status == 405:
-            raise SwarmError("this root cannot delete jobs", hint="ask its operator to upgrade it") from exc
         if exc.code != RefusalCode.WRONG_STATUS:
             raise
         print_error(str(exc), None)

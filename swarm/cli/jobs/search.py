@@ -2,14 +2,11 @@
 
 from __future__ import annotations
 
-from http import HTTPStatus
-
 import click
 
 from swarm.cli.base import as_json, connect, print_notice
 from swarm.cli.output import print_json_lines
 from swarm.cli.tables import Short, print_table
-from swarm.errors import ApiError, SwarmError
 from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.process.command_line import Command
 from swarm.wire.summaries import SearchMatch, SearchResults
@@ -31,12 +28,7 @@ def search(text: str, as_json: bool) -> None:
     TEXT is part of a job's or worker's name, an ID or its last eight characters, or a worker's address.
     """
     with connect() as client:
-        try:
-            results = client._connection.call("GET", "/v1/search", SearchResults, params={"q": text})
-        except ApiError as exc:
-            if exc.status != HTTPStatus.NOT_FOUND:
-                raise
-            raise SwarmError("this root is too old to search", hint="upgrade it, or use: swarm ls") from exc
+        results = client._connection.call("GET", "/v1/search", SearchResults, params={"q": text})
     if as_json:
         print_json_lines(results.matches)
     else:

@@ -6,7 +6,6 @@ import itertools
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
@@ -97,7 +96,7 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             return
         listed = [*tasks]
         if listed and all(map(is_call_task, listed)):
-            calls.print_calls(listed, _load_worker_names(client, listed))
+            calls.print_calls(listed, _load_worker_names(client))
         else:
             _print_tasks(listed)
 
@@ -182,15 +181,9 @@ def show(id_: str | None, as_json: bool) -> None:
 
 
 def _fetch_report(client: Client, job: JobView) -> JobReport:
-    """Return the root's report on a job, or only the job's status if the root is too old."""
-    from swarm.api.connection import UNSUPPORTED_STATUSES
-
-    try:
-        if job.done:
-            return client._connection.call("GET", f"/v1/jobs/{job.id}/report", JobReport)
-    except ApiError as exc:
-        if exc.status not in UNSUPPORTED_STATUSES:
-            raise
+    """Return the root's report on a finished job, or else only the job's status."""
+    if job.done:
+        return client._connection.call("GET", f"/v1/jobs/{job.id}/report", JobReport)
     return report_status(job)
 
 
@@ -211,7 +204,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
     naming = get_naming(task.urls, task.meta, task.kind)
     subject = naming.describe_subject(task)
-    names = _load_worker_names(client, [task])
+    names = _load_worker_names(client)
     worker = task.assignee or task.worker
     if worker in names:
         worker = f"{names[worker]} ({worker})"
@@ -231,13 +224,11 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     print_table(columns, rows, empty="no history", optional=("fence",), cut=("by", "reason"))
 
 
-def _load_worker_names(client: Client, tasks: Sequence[TaskView]) -> dict[str, str]:
-    """Return the names, by address, that a terminal shows for the workers of these tasks."""
+def _load_worker_names(client: Client) -> dict[str, str]:
+    """Return the names, by address, that a terminal shows for workers."""
     if not sys.stdout.isatty():
         return {}
-    with suppress(ApiError):  # a root before 0.4.0 lists workers only for operators
-        return {worker["address"]: worker["name"] for worker in client.workers() if worker.get("name")}
-    return calls.load_worker_names(client, tasks[-1].job) if is_call_task(tasks[-1]) else {}
+    return {worker["address"]: worker["name"] for worker in client.workers() if worker.get("name")}
 
 
 def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
@@ -248,9 +239,6 @@ def _list_payments(task: TaskView) -> Iterator[tuple[str, object]]:
         yield step.step.replace("_", " ") if step.is_final else "pending", describe_step(step)
         yield "  to", step.payee
         yield "  tx", step.transaction
-    if not task.payments:  # older roots report only the times
-        for name, at in (("on chain", task.on_chain), ("paid", task.paid), ("refunded", task.refunded)):
-            yield name, at and format_time(at)
 
 
 def _timeline_row(entry: EventView | PaymentStep, names: Mapping[str, str], naming: TaskNaming) -> tuple[object, ...]:

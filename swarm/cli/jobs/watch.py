@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from itertools import islice
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 from msgspec.structs import replace
@@ -16,7 +16,7 @@ from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, keeps_running, local_options, open_swarm
 from swarm.cli.output import counts_text, failure_text, print_json_lines
 from swarm.cli.payments.costs import print_cost
-from swarm.cli.progress import MAX_INSPECTED_TASKS, show_progress
+from swarm.cli.progress import show_progress
 from swarm.cli.references import latest_job
 from swarm.cli.results.verdicts import print_report
 from swarm.content.task_names import name_task
@@ -32,6 +32,9 @@ from swarm.process.command_line import EXIT_INTERRUPTED, Command, print_error
 if TYPE_CHECKING:
     from swarm.client import Client
     from swarm.wire import JobView
+
+#: The number of failed tasks in which a summary looks for examples.
+MAX_INSPECTED_TASKS: Final = 200
 
 
 @click.command(

@@ -296,7 +296,7 @@ def _worker_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
         stall["code"] if (stall := worker.get("stall")) else status,
         worker.get("active"),
         worker.get("slots"),
-        worker["credit"]["tasks"] if "credit" in worker else stats.get("tasks_done", 0),  # an older root has no credit
+        (worker.get("credit") or {}).get("tasks", 0),
         stats.get("tasks_failed", 0),
         worker.get("refuted", 0),
         None if seen is None else f"{age(float(seen))} ago",

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarm.cli.base import print_notice
-from swarm.errors import ApiError
 from swarm.eth.descriptions import describe_budget, describe_cost
 
 if TYPE_CHECKING:
@@ -14,15 +13,8 @@ if TYPE_CHECKING:
 
 
 def find_cost(client: Client, job: str) -> JobCost | None:
-    """Return a job's cost, or None if it involves no money or the root is too old to report it."""
-    from swarm.api.connection import UNSUPPORTED_STATUSES
-
-    try:
-        cost = client.cost(job)
-    except ApiError as exc:
-        if exc.status not in UNSUPPORTED_STATUSES:
-            raise
-        return None
+    """Return a job's cost, or None if it involves no money."""
+    cost = client.cost(job)
     return cost if cost.rewards or cost.reserved_wei is not None else None
 
 

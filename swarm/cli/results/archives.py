@@ -143,9 +143,7 @@ def report_archive(archive: WrittenArchive) -> None:
     # A live progress bar replaces sys.stderr, to stay below such lines. click.echo bypasses that.
     print(f"archive {archive.cid}" + (f", signed by {archive.signer}" if archive.signer else ""), file=sys.stderr)
     if archive.signer is None:
-        print_warning(
-            "the archive is not signed because its root was too old; it can be read, but swarm verify will reject it"
-        )
+        print_warning("the original archive is not signed, so swarm verify will reject this copy too")
 
 
 def report_gaps(job: JobView) -> None:

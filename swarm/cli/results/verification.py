@@ -70,7 +70,7 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     if signature is None:
         raise InvalidArchive(
             f"{argument} is complete but not signed, so nothing proves where it came from",
-            hint="older roots cannot sign; upgrade the root and export the job again",
+            hint="export the job again from its root",
         )
     job = archive.job
     pairs = {"archive": archive.cid, "job": job.id, "name": job.name, "tasks": counts_text(job)}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 import anyio.from_thread
 
@@ -20,21 +19,13 @@ from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.own_request import PLAIN
 from swarm.wire import RequestOptions
 
-if TYPE_CHECKING:
-    from swarm.client import Client
 
-
-def add_templates(
-    job: JobDefinition, request: RequestOptions | None, client: Client, *, report: Callable[[str], object]
-) -> None:
+def add_templates(job: JobDefinition, request: RequestOptions | None, *, report: Callable[[str], object]) -> None:
     """Add the model of a crawl's first site to its spec. Without one, each page is read alone."""
     rules, request = build_rules(job), request or PLAIN
     is_single_page = rules.scope == "page" and len(rules.start) == 1
     # A rendered page takes many requests, and a POST may have effects.
     if any((job.render, request.method != "GET", is_single_page, job.spec["each"] not in ITEM_SELECTORS)):
-        return
-    support = client.kind_support("crawl-page")
-    if support is None or not support.has_templates:
         return
     urls = [url for url in rules.start if host_of(url) == host_of(rules.start[0])]
     try:

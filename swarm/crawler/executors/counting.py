@@ -86,7 +86,7 @@ def is_estimate(progress: Progress, claims: Claims) -> bool:
 def skips_rows(before: Progress, increment: int) -> bool:
     """Return whether the pages before the current one are too small for the increment of an offset."""
     is_uneven = before.is_uneven or before.latest.size != before.first.size
-    page_size = max(before.page_size, before.first.size)  # older releases record only the latter
+    page_size = max(before.page_size, before.first.size)  # tasks stored by earlier releases have only the latter
     hides_items = is_uneven and page_size >= _MIN_VISIBLE_SHARE * increment
     return before.pages > 0 and page_size < increment and not hides_items
 

@@ -109,7 +109,7 @@ class Crawl:
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
         """Fetch the task's URLs and store their bodies, records and links."""
         spec = self.read(task.spec)
-        previous = _read_previous(task, spec)
+        previous = _read_previous(task)
         if previous is not None and previous.is_unmodified:
             return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
         if not spec.is_sitemap:
@@ -156,14 +156,11 @@ async def _report_only_sitemaps(
     return Execution(outcomes=(outcome,))
 
 
-def _read_previous(task: TaskBody, spec: CrawlSpec) -> PreviousPage | None:
+def _read_previous(task: TaskBody) -> PreviousPage | None:
     """Return the page's state in the baseline, or None if the crawl is not incremental."""
     if task.earlier is None:
         return None
-    previous = msgspec.convert(task.earlier, PreviousPage)
-    if spec.render:  # the root decides the same, unless it is an older release
-        return msgspec.structs.replace(previous, is_asked_alike=False)
-    return previous
+    return msgspec.convert(task.earlier, PreviousPage)
 
 
 def _limit_fetch(task: TaskBody, spec: CrawlSpec, tools: Tools, previous: PreviousPage | None) -> Tools:

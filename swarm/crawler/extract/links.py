@@ -200,7 +200,7 @@ def _add_links(
             lists[name][link] = None
     scripted = {link: None for link in lists["scripted"] if link not in lists["actions"]}
     lists["scripted"] = scripted
-    lists["actions"] |= scripted  # older roots know only the actions
+    lists["actions"] |= scripted  # ``Outlinks`` stores them as a subset of the actions
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
     modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}

@@ -21,7 +21,7 @@ _NON_DIGIT: Final = re.compile(r"\D")
 #: Per value. Each missing word costs a scan of the whole page, at 0.5 ms per MB.
 MAX_WORDS: Final = 20
 _TAG: Final = re.compile(r"<[^<>]*>")
-#: Earlier releases read ``1,23,456`` and ``15.08.2017`` up to the second mark.
+#: Stored results of earlier releases have ``1,23,456`` and ``15.08.2017`` up to the second mark.
 _UP_TO_SECOND_MARK: Final = re.compile(r"(?<![\d.,])\d+[.,]\d\d?(?=[.,]\d)")
 _JSON_ESCAPE: Final = re.compile(r"\\u([0-9a-fA-F]{4})")
 
@@ -39,7 +39,7 @@ def leaves(value: Any) -> Iterator[str]:
 
 def mentions(text: str, values: Iterable[str]) -> bool:
     """Return whether, for every value, at least half of its numbers and leading words occur in the text."""
-    # Earlier releases join words and digits across tags. That is a misreading, not an invention.
+    # Stored results of earlier releases join words across tags. That is a misreading, not an invention.
     text = " | ".join((text, _TAG.sub("", text), " ".join(_TAG.sub(" ", text).split())))
     text = unescape(_JSON_ESCAPE.sub(lambda match: chr(int(match[1], 16)), text)).casefold()
     literals = _NUMBER.findall(text) + _SPACED.findall(text) + _UP_TO_SECOND_MARK.findall(text)

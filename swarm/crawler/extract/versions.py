@@ -1,7 +1,7 @@
 """The versions of the executors that extract rows, by task kind.
 
 Raise them, once per release, when the same page and fields may give different rows. The root then extracts an older
-baseline again before it compares runs, and its spot checks correct the rows of an older worker without a penalty.
+baseline again before it compares runs, and its spot checks correct rows of another version without a penalty.
 """
 
 from __future__ import annotations

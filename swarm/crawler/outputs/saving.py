@@ -82,7 +82,6 @@ def save(
         save_downloads: Save the files of a crawl with ``download`` in ``files/``, which is next to the output if that
             is a file, and otherwise in the current directory.
         on_archive: Called after a ``.car`` output is written, with an object that has its ``cid`` and its ``signer``.
-            The signer is None if the root is too old to sign.
         builder: Receives every result, for a caller that needs the job's report too.
 
     Returns:

@@ -56,7 +56,7 @@ class Spool:
         except BlockingIOError:
             self._file.close()
             self._path, self._file = None, tempfile.TemporaryFile(dir=directory)  # noqa: SIM115
-        # Only the ID identifies a task: its position changes from 0 when an older root is upgraded.
+        # Only the ID identifies a task: spools of earlier releases may have 0 as its position.
         self._index = ScratchDatabase("entry (task PRIMARY KEY, position, start) WITHOUT ROWID")
         self._has_entries = False
         self._known: DiskSet[TaskId] = DiskSet()

@@ -68,7 +68,7 @@ def records_of(pages: Sequence[Page], *, packed: bool = True) -> bytes:
     writer = WARCWriter(buffer, gzip=packed, warc_version="WARC/1.1")
     index = []
     for page in pages:
-        # Older roots do not report the finish time, so fall back to the creation time in the task's UUIDv7.
+        # Archives of earlier releases may lack the finish time, so fall back to the creation time in the task's UUIDv7.
         finished_at = page.result.finished_at or int(page.result.task.replace("-", "")[:12], 16) / 1_000
         captured_at = datetime.fromtimestamp(finished_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
         responses, final_body = _list_responses(page), page.body if page.response is None else page.response

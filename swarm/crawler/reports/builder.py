@@ -36,21 +36,19 @@ from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
 from swarm.stored_text import read_error_reasons
-from swarm.wire import LOGIN_LABEL, RECHECK_KEY
+from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
     from swarm.client import Client
     from swarm.content.manifest import UrlOutcome
     from swarm.model import Cid
-    from swarm.wire import JobView, TaskView
+    from swarm.wire import JobView
 
 #: The largest job whose results a command reads only for a report.
 MAX_JUDGED_TASKS: Final = 20_000
 #: Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it left fewer pages than this.
 _FEW_PAGES: Final = 5
-#: The version of the workers that do not look for the evidence of a login.
-_UNWATCHED_VERSION: Final = "0.1.0"
 #: The losses that concern only a page's own rows.
 _ROW_LOSSES: Final = FIELD_LOSSES | {LossCode.GUEST_PAGE}
 
@@ -70,7 +68,6 @@ class _Totals:
     #: An interrupted export had written some results, so they came without their content.
     is_resumed: bool = False
     #: Pages from workers that do not watch a session.
-    unwatched: int = 0
 
 
 class ReportBuilder:
@@ -135,8 +132,6 @@ class ReportBuilder:
             totals.pages += 1
             totals.pages_with_rows += 1
         else:
-            if result.manifest.versions.get("swarm") == _UNWATCHED_VERSION:
-                totals.unwatched += len(result.urls)
             self._add_pages(result, result.manifest.outcomes)
             self._add_rows(result)
             self._add_joins(result)
@@ -238,7 +233,7 @@ class ReportBuilder:
         if self._totals.is_resumed:
             spec = self._find_written_values(client, spec)
         self.read_files(_download(client, self.list_files()))
-        self.inspect(spec, read_hints(_download(client, list(self.samples.urls))), task=first)
+        self.inspect(spec, read_hints(_download(client, list(self.samples.urls))))
         return self.build(imposed_max_pages=imposed_max_pages)
 
     def list_files(self) -> list[Cid]:
@@ -282,8 +277,8 @@ class ReportBuilder:
             name for name, text in fields if name not in self._fields_with_values and not str(text).startswith("auto:")
         ]
 
-    def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints], *, task: TaskView | None = None) -> None:
-        """Check the fields, the pages of ``samples`` and any login of ``task``, once all results are added."""
+    def inspect(self, spec: Mapping[str, Any], hints: Mapping[Cid, PageHints]) -> None:
+        """Check the fields and the pages of ``samples``, once all results are added."""
         has_values = bool(self._fields_with_values)
         empty = self._list_empty_fields(spec)
         lacks_data = bool(empty) or not (has_values or self._totals.is_resumed)
@@ -293,8 +288,6 @@ class ReportBuilder:
             self._inspected.append(catalog.EMPTY_FIELDS.create(len(empty), fields=", ".join(empty)))
         self._inspected += self._templates.list_findings(spec)
         self._inspected += list_other_kinds(spec, self._totals.rowless)
-        if self._totals.unwatched and task is not None and LOGIN_LABEL in task.requires.labels:
-            self._inspected.append(catalog.UNWATCHED_SESSION.create(self._totals.unwatched))
 
     def build(self, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report on what has been added and inspected so far."""

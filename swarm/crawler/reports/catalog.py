@@ -105,11 +105,6 @@ UNCONFIRMED_CALLS: Final = _doubt(
 LOGIN_UNVERIFIED: Final = _doubt(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"
 )
-UNWATCHED_SESSION: Final = _doubt(
-    "unwatched_session",
-    "{count} fetched by an older worker, which does not notice if the site serves the guests' version",
-    "upgrade the workers, and run the job again",
-)
 BARE_PAGES: Final = _doubt(
     "bare_pages",
     "{count} may be notices: similar URLs are much larger and have their own rows",

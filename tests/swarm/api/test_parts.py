@@ -36,13 +36,9 @@ def test_parts_shrink_until_they_pass() -> None:
     assert {part.url.path for part in parts} == {f"/swarm/v1/uploads/{request.headers['Swarm-Upload']}"}
 
 
-@pytest.mark.parametrize(
-    ("limit_bytes", "error", "message"),
-    [(1_000, None, "has only 16384 bytes"), (100_000, {"code": "not_found", "message": ""}, "root is too old")],
-)
-def test_error_names_the_proxy_setting_if_parts_cannot_help(limit_bytes: int, error: dict | None, message: str) -> None:
-    with pytest.raises(ApiError, match=message) as raised:
-        post(limit_bytes=limit_bytes, error=error)
+def test_error_names_the_proxy_setting_if_parts_cannot_help() -> None:
+    with pytest.raises(ApiError, match="has only 16384 bytes") as raised:
+        post(limit_bytes=1_000)
     assert "client_max_body_size" in raised.value.hint
 
 

@@ -5,23 +5,16 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.api.references import match_task
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ConfigurationError
 
 IDS = [f"01a2b016-ca15-7c3e-9d41-{end}" for end in ("00006b7a8c21", "11116b7a8c21", "22220f0f0f0f")]
 
 
-def list_on_new_root(*, id_suffix):
+def list_tasks(*, id_suffix):
     return [SimpleNamespace(id=id_) for id_ in IDS if id_.endswith(id_suffix)]
 
 
-def list_on_old_root(**queries):
-    if queries:
-        raise ApiError("bad_request", "unknown query parameter", status=400)
-    return [SimpleNamespace(id=id_) for id_ in IDS]
-
-
-@pytest.mark.parametrize("list_tasks", [list_on_new_root, list_on_old_root])
-def test_short_id_must_match_one_task(list_tasks):
+def test_short_id_must_match_one_task():
     assert match_task(list_tasks, "0f0f0f0f") == IDS[2]
     assert match_task(list_tasks, "16b7a8c21") == IDS[1]
     assert match_task(list_tasks, "deadbeef") is None

@@ -16,23 +16,19 @@ from swarm.wire.fetching import RobotsAnswer, RobotsBatchResponse
 class Root:
     """An API client whose root needs three seconds for the origin "slow", and cannot read "broken"."""
 
-    sessions = 1
-
     def __init__(self, error: ApiError | None = None) -> None:
         self.error = error
         self.batch_sizes: list[int] = []
 
-    async def robots(self, origin: str) -> RobotsAnswer:
-        return RobotsAnswer(origin=origin, rules=origin, fresh_s=60)
-
-    async def robots_batch(self, origins: tuple[str, ...]) -> RobotsBatchResponse:
+    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
         self.batch_sizes.append(len(origins))
         await trio.sleep(1)
         if self.error:
             raise self.error
         ready = set(origins) - {"broken", "slow" if trio.current_time() < 3 else ""}
         errors = {"broken": ErrorBody(code="robots_unavailable", message="HTTP 503")}
-        return RobotsBatchResponse(rules={origin: await self.robots(origin) for origin in ready}, errors=errors)
+        rules = {origin: RobotsAnswer(origin=origin, rules=origin, fresh_s=60) for origin in ready}
+        return RobotsBatchResponse(rules=rules, errors=errors)
 
 
 async def look_up(client: RobotsClient, *origins: str) -> list[str]:
@@ -68,24 +64,18 @@ async def test_lookups_survive_the_cancellation_of_the_sender(
                 await client.get_rules("a")
 
 
-@pytest.mark.parametrize(("status", "expected"), [(404, ["a", "b"]), (503, ["error", "error"])])
-async def test_only_a_missing_endpoint_causes_single_lookups(
-    autojump_clock: trio.testing.MockClock, status: int, expected: list[str]
-) -> None:
-    assert await look_up(RobotsClient(Root(ApiError("error", "", status=status))), "a", "b") == expected
+async def test_every_lookup_of_a_batch_gets_its_error(autojump_clock: trio.testing.MockClock) -> None:
+    assert await look_up(RobotsClient(Root(ApiError("error", "", status=503))), "a", "b") == ["error", "error"]
 
 
 class DelegatingRoot(Root):
-    """A root that leaves the first attempt for each origin to the worker, or an older one that rejects the offer."""
+    """A root that leaves the first attempt for each origin to the worker."""
 
-    def __init__(self, *, is_older: bool) -> None:
+    def __init__(self) -> None:
         super().__init__()
-        self.is_older = is_older
         self.delegated: set[str] = set()
 
     async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
-        if downloads and self.is_older:
-            raise ApiError("bad_request", "unknown field can_download", status=400)
         new = set(origins) - self.delegated if downloads.get("can_download") else set()
         self.delegated |= new
         texts = {origin: downloads.get("downloaded", {}).get(origin, "root") for origin in set(origins) - new}
@@ -94,14 +84,14 @@ class DelegatingRoot(Root):
 
 
 @pytest.mark.parametrize(
-    ("downloaded", "is_older", "expected"),
-    [("own", False, "own"), ("", False, ""), (None, False, "root"), ("x" * 20_000, False, "root"), ("", True, "root")],
-    ids=["rules", "no rules", "failure", "long rules", "older root"],
+    ("downloaded", "expected"),
+    [("own", "own"), ("", ""), (None, "root"), ("x" * 20_000, "root")],
+    ids=["rules", "no rules", "failure", "long rules"],
 )
 async def test_the_root_downloads_the_rules_unless_the_worker_delivers_them(
-    autojump_clock: trio.testing.MockClock, downloaded: str | None, expected: str, *, is_older: bool
+    autojump_clock: trio.testing.MockClock, downloaded: str | None, expected: str
 ) -> None:
     async def download() -> str | None:
         return downloaded
 
-    assert (await RobotsClient(DelegatingRoot(is_older=is_older)).get_rules("a", download)).rules == expected
+    assert (await RobotsClient(DelegatingRoot()).get_rules("a", download)).rules == expected

@@ -21,4 +21,4 @@ def test_the_roots_totals_replace_a_workers_own_count(monkeypatch):
     worker = {"address": "0x" + "a1" * 20, "stats": {"tasks_done": 3}}
     status._print_workers([worker | {"credit": {"tasks": 1204, "time_s": 150.0}}, worker])
     columns, *rows = printed
-    assert [(row[columns.index("done")], row[-1]) for row in rows] == [(1204, "2.5 min"), (3, "0 ms")]
+    assert [(row[columns.index("done")], row[-1]) for row in rows] == [(1204, "2.5 min"), (0, "0 ms")]

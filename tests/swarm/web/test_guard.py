@@ -7,7 +7,6 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
 import pytest
 import trio
-from anyio.abc import SocketAttribute
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -15,7 +14,7 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.sites import open_site, reply
 from swarm.errors import ConfigurationError
 from swarm.web.capture import TaskFailed
-from swarm.web.connection import dial, dial_stream
+from swarm.web.connection import dial
 from swarm.web.guard import Guard, why_refused
 
 PUBLIC = ["93.184.216.34", "8.8.8.8", "2606:4700::1111", "2001:4860:4860::8888", "::ffff:8.8.8.8", "64:ff9b::8.8.8.8"]
@@ -162,9 +161,8 @@ async def test_alternative_loopback_spellings_are_rejected(spelling: str) -> Non
 
 async def test_next_address_is_tried_after_connection_refused() -> None:
     with open_site({"/": reply(b"hello")}) as site, trio.fail_after(TEST_TIMEOUT_S):
-        stream = await dial_stream(["127.0.0.2", "127.0.0.1"], site.port, timeout_s=TEST_TIMEOUT_S)
+        stream = await dial(["127.0.0.2", "127.0.0.1"], site.port, timeout_s=TEST_TIMEOUT_S)
 
-        assert stream.extra_attributes[SocketAttribute.remote_address]() == ("127.0.0.1", site.port)
         await stream.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await stream.receive()).startswith(b"HTTP/1.1 200")
         await stream.aclose()

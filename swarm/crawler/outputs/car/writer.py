@@ -40,7 +40,7 @@ class WrittenArchive:
 
     Attributes:
         cid: The CID of its directory.
-        signer: The ID of the key that signed it, or None if the root was too old to sign.
+        signer: The ID of the key that signed it, or None for a copy of an unsigned archive.
         job: The job as the summary describes it.
         entries: The CIDs of the directory's entries, by name.
         pages: The number of stored pages.

@@ -1,4 +1,4 @@
-"""Archives that are damaged, modified, unsigned or unsafe to publish. The fake API acts as an older root."""
+"""Archives that are damaged, modified, unsigned or unsafe to publish."""
 
 from __future__ import annotations
 
@@ -35,13 +35,12 @@ from swarm.protocol.signing import peer_id_from_seed
 from swarm.storage.car_file import CarFile
 from swarm.wire import decode, encode
 from tests.command import Swarm
-from tests.fake_api import WORKER, FakeApi
+from tests.fake_api import SEED, WORKER, FakeApi
 
 pytestmark = pytest.mark.xdist_group("archive_files")
 
 T = TypeVar("T")
 
-SEED = bytes(range(32))
 KEY = peer_id_from_seed(SEED)
 TASKS = "results/0000000/tasks.jsonl"
 #: The archive of ``finish_shop`` in format 1. If this changes, released archives no longer verify.
@@ -78,6 +77,9 @@ class Car:
             cid, self.blocks[entry.cid] = entry.cid, block
         self.root = cid
         self.save()
+
+    def remove_signature(self) -> None:
+        self.write("job.json", encode(SignedSummary(decode(self.read("job.json"), SignedSummary).data)) + b"\n")
 
     def save(self) -> None:
         Path("job.car").write_bytes(b"".join(encode_car([(self.root, self.blocks[self.root]), *self.blocks.items()])))
@@ -122,19 +124,17 @@ def car(swarm: Swarm, api: FakeApi) -> Car:
     """The signed archive ``job.car``."""
     finish_shop(swarm, api)
     swarm("results", "-o", "job.car")
-    car = Car()
-    car.write("job.json", encode(sign_summary(SEED, decode(car.read("job.json"), SignedSummary))) + b"\n")
-    return car
+    return Car()
 
 
 @pytest.mark.slow
-def test_older_root_gives_a_readable_archive_that_does_not_verify(swarm: Swarm, api: FakeApi) -> None:
-    finish_shop(swarm, api)
+def test_unsigned_archive_is_readable_but_does_not_verify(swarm: Swarm, car: Car) -> None:
+    car.remove_signature()
 
-    exported = swarm("results", "-o", "job.car")
+    copied = swarm("results", "job.car", "-o", "copy.car")
 
-    assert exported.code == 0
-    assert "warning: the archive is not signed because its root was too old" in exported.err
+    assert copied.code == 0
+    assert "warning: the original archive is not signed" in copied.err
     assert swarm("results", "job.car", "--failed").out == swarm("results", "--failed").out
     assert "1 task failed; to see why, run: swarm results job.car --failed" in swarm("results", "job.car").err
     for arguments in ((), ("--signer", KEY)):
@@ -311,6 +311,7 @@ def test_path_in_place_of_a_cid_is_rejected(swarm: Swarm, api: FakeApi) -> None:
     changed = line.replace(task["result"].encode(), raw_cid(manifest).encode())
     digests = (extend_digest(NO_TASKS, [one]).hex().encode() for one in (line, changed))
     car.write(TASKS, changed + b"\n")
+    car.remove_signature()
     car.write("job.json", car.read("job.json").replace(*digests))
 
     result = swarm("results", "job.car", "--bodies", "pages")
@@ -448,6 +449,7 @@ def forge_archive(swarm: Swarm, api: FakeApi, records: bytes, *, copies: int = 1
     changed = json.dumps(task | {"result": manifest.cid, "urls": ["http://site/"] * copies} | task_fields).encode()
     digests = (extend_digest(NO_TASKS, [one]).hex().encode() for one in (line, changed))
     car.write(TASKS, changed + b"\n")
+    car.remove_signature()
     car.write("job.json", car.read("job.json").replace(*digests))
 
 
@@ -575,7 +577,7 @@ def test_job_of_several_parts_keeps_its_order(swarm: Swarm, api: FakeApi) -> Non
 
     assert swarm("results", "job.car", "--failed").out == swarm("results", "--failed").out
     assert [json.loads(line)["n"] for line in Car().read("rows.jsonl").splitlines()] == [0, 199, 200, 999, 1_000, 1_001]
-    assert "is complete but not signed" in swarm("verify", "job.car").err
+    assert "every block and the signature are valid" in swarm("verify", "job.car").err
 
 
 @pytest.mark.slow
@@ -591,7 +593,7 @@ def test_large_directory_is_split(swarm: Swarm, api: FakeApi) -> None:
     car = Car()
     groups = [parse_directory(car.read(f"results/0000000/content/{name}")) for name in ("0000000", "0000001")]
     assert {*groups[0], *groups[1]} == api.blocks.keys() - {view["result"] for view in api.tasks.values()}
-    assert "is complete but not signed" in swarm("verify", "job.car").err
+    assert "every block and the signature are valid" in swarm("verify", "job.car").err
 
 
 @pytest.mark.slow

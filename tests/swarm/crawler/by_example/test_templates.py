@@ -13,21 +13,12 @@ from swarm.crawler.extract.auto.site_model import learn_model
 from swarm.crawler.extract.parse import extract, open_response
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.links.scope import matches
-from swarm.wire import KindSupport
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}
 ORIGIN = "http://site.test"
 NAMES = [f"{colour} {thing}" for colour in ("Amber", "Green", "White", "Black") for thing in ("pot", "cup", "jar")]
 TEXT = "The {} is made by hand in a small workshop, and it keeps the water warm for a long afternoon of tea."
-
-
-class Root:
-    def __init__(self, has_templates=True):
-        self._has_templates = has_templates
-
-    def kind_support(self, kind):
-        return KindSupport(workers=1, outdated=0, has_templates=self._has_templates)
 
 
 def serve(pages):
@@ -269,11 +260,11 @@ def test_an_example_text_is_not_read_from_a_wrapper_that_has_more_on_other_pages
     assert rows["/p/2"] == [{"about": text.format("/p/2")}]
 
 
-def sample_site(pages, root=None, start="/", **options):
+def sample_site(pages, start="/", **options):
     """Return the requested paths and the spec."""
     with serve(pages) as site:
         job = JobDefinition("crawl", [site.url + start], {"auto": "product", **LOCAL, **options})
-        add_templates(job, None, root or Root(), report=print)
+        add_templates(job, None, report=print)
         return site.paths, job.spec
 
 
@@ -340,12 +331,6 @@ def test_only_the_later_pages_of_a_pagination_are_sampled():
 @pytest.mark.parametrize("page_type", ["list", "table"])
 def test_nothing_is_sampled_for_lists_and_tables(page_type):
     assert sample_site(build_shop(), auto=page_type)[0] == []
-
-
-def test_nothing_is_sampled_for_an_older_root():
-    paths, spec = sample_site(build_shop(), Root(has_templates=False))
-
-    assert (paths, TEMPLATES in spec) == ([], False)
 
 
 #: Words that suggest a label, a price or an article to a rule that reads one page.

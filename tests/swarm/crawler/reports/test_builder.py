@@ -10,14 +10,13 @@ from msgspec.structs import replace
 from swarm.api.joins import Joiner
 from swarm.api.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.crawler.extract.page_hints import PageHints
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.status import report_status
 from swarm.crawler.reports.verdict import raise_for_report
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.model import Status
-from swarm.wire import LOGIN_LABEL, CrawlRules, CrawlView, Requires, TaskView, decode, encode
+from swarm.wire import CrawlRules, CrawlView, decode, encode
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
 
@@ -45,20 +44,6 @@ def test_rows_without_the_unique_field_are_kept_and_reported():
         "1 repeated row removed by --unique",
         "2 rows not checked for duplicates: the unique field is empty or missing",
     ]
-
-
-def test_older_worker_is_reported_only_in_a_job_with_a_login():
-    for version, labels, codes in (
-        ("0.1.0", (LOGIN_LABEL,), ["unwatched_session"]),
-        ("0.1.0", (), []),
-        ("0.2.0", (LOGIN_LABEL,), []),
-    ):
-        result = build_result(records=({"price": 8},))
-        builder = ReportBuilder(JOB)
-        builder.add(attrs.evolve(result, manifest=replace(result.manifest, versions={"swarm": version})))
-        task = TaskView("id", JOB.id, "ada", "scrape", (), "", "completed", 0, "", 0, requires=Requires(labels=labels))
-        builder.inspect({}, dict.fromkeys(builder.samples.urls, PageHints()), task=task)
-        assert [finding.code for finding in builder.build().findings] == codes
 
 
 def test_the_unreadable_numbers_of_a_row_and_of_its_detail_page_are_merged():
