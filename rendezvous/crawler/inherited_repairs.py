@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -10,11 +9,10 @@ from msgspec.structs import replace
 from rendezvous.crawler.since import Review
 from rendezvous.ledger.crawler.field_stats import build_run_key
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.crawler.repairs import apply_repairs
-from swarm.crawler.extract.fields import labels_of
-from swarm.wire import MAX_REQUIRED_LABELS, SelectorRepair, encode
+from swarm.wire import encode
 
 
 async def inherit_repairs(op: Submit, *, ledger: Ledger, review: Review | None) -> Submit:
@@ -35,14 +33,6 @@ async def inherit_repairs(op: Submit, *, ledger: Ledger, review: Review | None) 
         op = replace(op, repairs=(run, encode(repairs).decode()))
     else:
         return op
-    return replace(op, tasks=tuple(_repair_task(task, repairs) for task in op.tasks)) if repairs else op
-
-
-def _repair_task(task: PreparedTask, repairs: Sequence[SelectorRepair]) -> PreparedTask:
-    """Apply repairs, and require the workers to support the filters of the new selectors."""
-    spec = apply_repairs(task.spec, repairs)
-    if spec == task.spec:
-        return task
-    needed = labels_of({"extract": {repair.new: repair.new for repair in repairs}})
-    labels = tuple(dict.fromkeys((*task.requires.labels, *needed)))[:MAX_REQUIRED_LABELS]
-    return replace(task, spec=spec, requires=replace(task.requires, labels=labels))
+    if not repairs:
+        return op
+    return replace(op, tasks=tuple(replace(task, spec=apply_repairs(task.spec, repairs)) for task in op.tasks))

@@ -87,7 +87,6 @@ class Option(NamedTuple):
         separator: Divides the name from the value in each entry of a ``LIST``.
         is_path: The value may be a file name. In a job file, it is relative to that file.
         is_secret: The values of the entries are never written to a job file.
-        worker_label: The label of the workers that support this ``SPEC`` or ``RULES`` option.
         is_literal: The value of this ``REQUEST`` option never names a file, even with a leading ``@``.
         affects: What this ``SPEC`` option changes.
     """
@@ -110,7 +109,6 @@ class Option(NamedTuple):
     separator: str | None = None
     is_path: bool = False
     is_secret: bool = False
-    worker_label: str | None = None
     is_literal: bool = False
     affects: Affects = Affects.ROWS
 

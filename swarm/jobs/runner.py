@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 #: The longest that a program which is ending waits for the root to cancel its job.
 CANCEL_TIMEOUT_S: Final = 2.0
+#: Tokens that were stored before 0.8.0 lack it. Their tasks required other labels, which are part of their keys.
+TOKEN_PREFIX: Final = "v2-"  # noqa: S105 -- not a secret
 
 Warn = Callable[[str], object]
 
@@ -180,7 +182,7 @@ def _submit(
 def _ensure_token(path: Path) -> str:
     with suppress(FileNotFoundError):
         return path.read_text()
-    token = uuid.uuid4().hex
+    token = TOKEN_PREFIX + uuid.uuid4().hex
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(token)
     return token

@@ -102,7 +102,6 @@ from swarm.wire.jobs import (
 )
 from swarm.wire.payments import UNSIGNED, Acceptance, AccountView, Completion, EthereumSettings, PaidBy, Receipt
 from swarm.wire.tasks import (
-    CRAWL_OPTIONS_LABEL,
     LAST,
     LOGIN_LABEL,
     MAX_CALL_RUN_S,
@@ -130,7 +129,6 @@ __all__ = [
     "ACCESS_LOST",
     "BINARY_VALUES",
     "BINARY_VALUES_VERSION",
-    "CRAWL_OPTIONS_LABEL",
     "DEFAULT_TIER",
     "LAST",
     "LOGIN_LABEL",

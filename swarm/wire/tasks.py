@@ -117,8 +117,6 @@ URL_KINDS: Final = frozenset({*PURPOSE_KINDS, EXCHANGE_KIND})
 REQUESTS_LABEL: Final = "requests"
 #: The label of workers that support ``RequestOptions.login``.
 LOGIN_LABEL: Final = "form-login"
-#: The label of workers that support ``extract_from`` and report ``nofollow`` and rewritten links.
-CRAWL_OPTIONS_LABEL: Final = "crawl-options"
 #: The label of workers that refuse private addresses, and names that they cannot resolve.
 PUBLIC_ONLY_LABEL: Final = "public-only"
 #: The labels and versions that tasks and schedules stored before 0.8.0 may require. Every worker meets them.

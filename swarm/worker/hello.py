@@ -44,25 +44,10 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
 
 
 def _list_crawler_labels() -> tuple[str, ...]:
-    from swarm.crawler.extract import fields
-    from swarm.crawler.extract.pdf import PDF
-    from swarm.crawler.jobs.options import OPTIONS
+    from swarm.crawler.extract.fields import MARKDOWN, has_markdown
 
-    declared = dict.fromkeys(option.worker_label for option in OPTIONS.values())
-    option_labels = [label for label in declared if label and label != RENDER_LABEL]  # rendering is opt-in
-    return (
-        fields.FIELDS,
-        fields.SELECTORS,
-        fields.VALUES,
-        fields.LISTS,
-        fields.EMBEDDED,
-        REQUESTS_LABEL,
-        LOGIN_LABEL,
-        *option_labels,
-        fields.AUTO,
-        PDF,
-        *((fields.MARKDOWN, fields.ELEMENT_MARKDOWN) if fields.has_markdown() else ()),
-    )
+    labels = (REQUESTS_LABEL, LOGIN_LABEL)
+    return (*labels, MARKDOWN) if has_markdown() else labels
 
 
 def build_full_hello(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:

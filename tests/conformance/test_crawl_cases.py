@@ -278,7 +278,6 @@ def test_a_purpose_skips_pages_that_opt_out_and_the_crawl_is_complete(site, craw
     assert counts_text(run.client.job(run.job)) == "2 completed, 2 opted out"
     assert "Content-Signal: ai-train=no" in run.why("/news/1")
     assert run.why("/reserved").endswith("because it opts out of --purpose: the response has tdm-reservation: 1")
-    assert all("purpose" in task.requires.labels for task in run.client.tasks(job=run.job))
 
     details = {"each": "a", "detail": "::attr(href)", "detail_extract": {"d": "h1::text"}, "purpose": "ai-train"}
     run = crawl(selector="::attr(href)", spec=details, has_steps=True)
@@ -804,7 +803,6 @@ def test_linked_pdfs_are_read_or_reported_and_pass_spot_checks(swarm, site):
     assert rows["/bits/7/download"]["text"] == "Pot"
     assert "1 of 2 PDF pages" in rows["/get?id=1"]["_warning"]
     assert [rows[f"/files/scan{number}.pdf"]["_reason"] for number in range(3)] == ["pdf_no_text"] * 3
-    assert "pdf" in client.task(rows["/files/tea.pdf"]["_task"]).requires.labels
     metrics = httpx.get(
         f"{root.url}/metrics", headers={"Authorization": f"Bearer {root.operator_key}"}, timeout=TEST_TIMEOUT_S
     ).text

@@ -64,7 +64,9 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
             if token_file.exists():
                 click.echo("resuming the interrupted submission", err=True)
                 default_name = name or resume_keys.find_list_name(client, urls, default_name)
-            elif definition.options.reward_wei:
+                submission = build_submission(definition, request, default_name=default_name, urls=urls)
+                return resume_keys.restore_labels(submission, definition, token_file)
+            if definition.options.reward_wei:
                 check_account(definition, client.account(), len(urls))
             return build_submission(definition, request, default_name=default_name, urls=urls)
 

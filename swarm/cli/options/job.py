@@ -25,6 +25,8 @@ from swarm.process.command_line import ARGUMENTS_KEY
 if TYPE_CHECKING:
     from swarm.crawler.jobs.files import JobFile
 
+_UNTESTED_BY_TRY: Final = ("next", "next_param", "detail", "download", "unique")
+
 _save_option: Final = click.option(
     "--save",
     type=click.Path(dir_okay=False, path_type=Path),
@@ -104,9 +106,7 @@ def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
         overrides = values | ({"urls": others} if others else {})
         file = open_job_file(Path(first))
         job = file.build_job(overrides, os.environ, command=command)
-        if untested := [
-            option.flag for name, option in OPTIONS.items() if option.worker_label == "steps" and name in file.values
-        ]:
+        if untested := [OPTIONS[name].flag for name in _UNTESTED_BY_TRY if name in file.values]:
             hint = f"swarm run {shell.quote(first)} --max-pages 5 -o sample.jsonl"
             print_notice(f"note: try does not test {', '.join(untested)}; for a short crawl, run: {hint}")
     else:

@@ -18,7 +18,6 @@ filters are keywords that end in a colon, and do not collide with any HTML selec
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import functools
 import importlib.util
@@ -36,27 +35,16 @@ if TYPE_CHECKING:
     from swarm.crawler.extract.page_data import PageData
     from swarm.crawler.extract.selectors import Selector
 
-#: A source, and the label of the workers that support it.
 AUTO: Final = "auto"
 JSON: Final = "json"
 JSONLD: Final = "jsonld"
 LINKS: Final = "links"
+#: A source and a filter, and the label of the workers that have the ``markdown`` extra.
 MARKDOWN: Final = "markdown"
 REGEX: Final = "regex"
 TEXT: Final = "text"
 NUMBER: Final = "number"
 ALL: Final = "all"
-#: Worker labels: ``fields`` for support of sources and filters, ``values`` for ``text:`` and ``number:``.
-FIELDS: Final = "fields"
-VALUES: Final = "values"
-#: The label of workers that support ``all:``.
-LISTS: Final = "lists"
-#: The label of workers that accept extended selector syntax (``Selector.is_extended``).
-SELECTORS: Final = "selectors"
-#: The label of workers that support ``css:``, and ``headers:`` in the selectors of the next page.
-EMBEDDED: Final = "embedded"
-#: The label of workers that support ``markdown:`` after a selector.
-ELEMENT_MARKDOWN: Final = "element-markdown"
 _HEADERS: Final = re.compile(r"\s*headers:")
 #: ``css:`` outside quotes and JMESPath's braces.
 _CSS: Final = re.compile(r""""[^"]*"|'[^']*'|\{[^{}]*\}|(\scss:)""")
@@ -152,7 +140,7 @@ def read_field(name: str, text: str, *, in_row: bool = False, in_xml: bool = Fal
         return attrs.evolve(inner, markup=read_field(name, embedded[0], in_row=in_row, in_xml=in_xml))
     match = _SOURCE.match(text)
     source = match[1] if match else ""
-    (_, first), *rest = _split(text[match.end() :] if match else text)
+    (_, first), *rest = split_filters(text[match.end() :] if match else text)
     selector = None if source else read_selector(name, first, in_row=in_row)
     is_list = (ALL, "") in rest
     rest = [step for step in rest if step != (ALL, "")]
@@ -198,7 +186,7 @@ def split_embedded(text: str) -> tuple[str, str] | None:
     """Return the parts of a field before and after ``css:``, if that follows a JSON query."""
     if match := next((match for match in _CSS.finditer(text) if match[1]), None):
         outer = text[: match.start()]
-        if (_split(outer)[-1][0] or source_of(outer)) in (JSON, JSONLD):
+        if (split_filters(outer)[-1][0] or source_of(outer)) in (JSON, JSONLD):
             return outer, text[match.end() :].strip()
     return None
 
@@ -211,37 +199,12 @@ def source_of(text: str) -> str:
 
 def selector_of(text: str) -> str:
     """Return a field expression without the filters that follow its selector."""
-    return text if _SOURCE.match(text) else _split(text)[0][1]
+    return text if _SOURCE.match(text) else split_filters(text)[0][1]
 
 
 def wants_markdown(fields: Iterable[str]) -> bool:
     """Return whether any of the fields needs the ``markdown`` extra."""
-    return any(source_of(text) == MARKDOWN or (MARKDOWN, "") in _split(text) for text in fields)
-
-
-def labels_of(spec: Mapping[str, Any]) -> tuple[str, ...]:
-    """Return the worker labels that a task's spec requires. Older workers support only plain selectors."""
-    fields = [spec.get("each") or "", *spec.get("extract", {}).values()]
-    is_plain = all(selector_of(text) == text and not source_of(text) for text in fields)
-    keywords = {keyword for text in fields for keyword, _ in _split(text)}
-    needed = {
-        FIELDS: not is_plain or bool(spec.get("schema")),
-        MARKDOWN: wants_markdown(fields),
-        ELEMENT_MARKDOWN: MARKDOWN in keywords,
-        VALUES: not keywords.isdisjoint((TEXT, NUMBER)),
-        LISTS: ALL in keywords,
-        AUTO: any(source_of(text) == AUTO for text in fields),
-        SELECTORS: any(_has_extended_selector(text) for text in fields if text),
-        EMBEDDED: any(_HEADERS.match(text) or split_embedded(text) for text in fields),
-    }
-    return tuple(label for label, is_needed in needed.items() if is_needed)
-
-
-def _has_extended_selector(text: str) -> bool:
-    with contextlib.suppress(MalformedInput):  # any worker can report an invalid field
-        selector = read_field("field", text).selector
-        return selector is not None and selector.is_extended
-    return False
+    return any(source_of(text) == MARKDOWN or (MARKDOWN, "") in split_filters(text) for text in fields)
 
 
 def has_markdown() -> bool:
@@ -261,7 +224,7 @@ def check_dependencies(fields: Iterable[str]) -> None:
         )
 
 
-def _split(text: str) -> list[tuple[str, str]]:
+def split_filters(text: str) -> list[tuple[str, str]]:
     """Split a field into (keyword, argument) pairs. The first pair is the selector, with an empty keyword."""
     parts, keyword, start = [], "", 0
     for match in _STEP.finditer(text):

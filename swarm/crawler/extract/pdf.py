@@ -22,8 +22,6 @@ from swarm.process.extras import install_hint
 if TYPE_CHECKING:
     from pypdfium2 import PdfDocument, PdfPage
 
-#: The label of workers that read PDFs or fail with ``no_pdf``. Older workers would report a page without rows.
-PDF: Final = "pdf"
 #: Failure reason: the ``pdf`` extra is not installed. Another worker may have it.
 NO_PDF: Final = "no_pdf"
 #: Selectors for the whole document.

@@ -64,7 +64,7 @@ class Selector:
         take: What to return of a match of ``css``: "" for its HTML, ``TEXT``, ``ALL_TEXT`` or an attribute's name.
         attribute: The name of the attribute that the selector returns, if any.
         gives_text: Whether it returns text, as opposed to an element or an attribute.
-        is_extended: Whether it uses syntax that workers without the ``selectors`` label reject.
+        is_extended: Whether cssselect cannot read it. The keys of stored submissions depend on this.
     """
 
     text: str

@@ -7,7 +7,8 @@ from typing import Any, Final, Protocol, cast
 
 import msgspec
 
-from swarm.crawler.extract.fields import labels_of
+from swarm.content.manifest import RENDER_LABEL
+from swarm.crawler.extract.fields import MARKDOWN, wants_markdown
 from swarm.crawler.jobs.auto import collapse_auto
 from swarm.crawler.jobs.definition import JobDefinition, format_arguments
 from swarm.crawler.jobs.options import OPTIONS, list_spec_keys, options_of
@@ -33,6 +34,7 @@ from swarm.wire import (
     Submission,
     encode,
 )
+from swarm.wire.tasks import RETIRED_LABELS
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final = JobDefinition("crawl", (), {}).max_time
@@ -116,7 +118,7 @@ def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:
 
 
 def build_template(job: JobDefinition) -> dict[str, Any]:
-    """Return the fields that all tasks of a list share. Their order is part of the released resume keys."""
+    """Return the fields that all tasks of a list share. Their order is part of stored resume keys."""
     kind = job.kind or ("scrape" if job.extract else "fetch")
     if job.purpose and kind not in PURPOSE_KINDS:
         raise ConfigurationError(f"--purpose cannot be used with --kind {kind}", hint="use --kind fetch or scrape")
@@ -152,7 +154,7 @@ def submission_of(
     template: dict[str, Any] = {
         "spec": {**spec, "sitemaps": rules.scope != "page"},
         "meta": build_meta(spec),
-        "requires": Requires(labels=(*labels, *list_worker_labels(spec, rules))),
+        "requires": Requires(labels=(*labels, *list_worker_labels(spec))),
         "expires_in_s": max_time_s,
         "reward_wei": str(reward_wei),
         **({"max_run_s": RENDER_MAX_RUN_S} if spec.get("render") or spec.get("download") else {}),
@@ -167,17 +169,20 @@ def submission_of(
     )
 
 
-def list_worker_labels(spec: Mapping[str, Any], rules: CrawlRules | None = None) -> tuple[str, ...]:
-    """Return the labels of the workers that support a job's fields and options."""
-    values = {**spec, **(msgspec.structs.asdict(rules) if rules else {})}
-    labels = (option.worker_label for name, option in OPTIONS.items() if values.get(name))
-    return tuple(dict.fromkeys((*labels_of({**spec, "extract": list_selectors(spec)}), *filter(None, labels))))
+def list_worker_labels(spec: Mapping[str, Any]) -> list[str]:
+    """Return the labels of the optional abilities that a spec needs."""
+    labels = []
+    if wants_markdown(list_selectors(spec)):
+        labels.append(MARKDOWN)
+    if spec.get("render"):
+        labels.append(RENDER_LABEL)
+    return labels
 
 
 def read_values(submission: Submission) -> dict[str, Any]:
     """Return the options of a submitted crawl that differ from their defaults. Request options are not included."""
     rules, task = submission.crawl, submission.tasks[0]
-    implied_labels = {REQUESTS_LABEL, LOGIN_LABEL, *list_worker_labels(task.spec, rules)}
+    implied_labels = {REQUESTS_LABEL, LOGIN_LABEL, *RETIRED_LABELS, *list_worker_labels(task.spec)}
     values = {
         **collapse_auto({option.name: task.spec.get(option.name) for option in options_of("crawl", Part.SPEC)}),
         **{option.name: getattr(rules, option.name) for option in options_of("crawl", Part.RULES)},

@@ -13,10 +13,14 @@ from typing import Any, Final
 import msgspec
 
 from swarm.client import Client
+from swarm.crawler.extract import fields
 from swarm.crawler.jobs.crawls import UrlList, build_rules, build_template
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile
-from swarm.wire import CrawlRules, RequestOptions, encode
+from swarm.errors import MalformedInput
+from swarm.jobs.option_types import Part
+from swarm.jobs.runner import TOKEN_PREFIX
+from swarm.wire import CrawlRules, RequestOptions, Requires, Submission, encode
 
 #: The keys contain these rules even at their defaults, and newer ones only if they are set.
 _ORIGINAL_RULES: Final = ("start", "scope", "include", "exclude", "depth", "max_pages", "since")
@@ -66,7 +70,8 @@ def adopt_list(
     """Move the token of ``swarm submit`` to ``token_file``, and return its resume file."""
     if not any(token_file.parent.parent.glob("*/*")):  # nothing is unfinished, so do not read the list again
         return None
-    choices = [repr(build_template(job)).replace(", trusted=False)", ")"), str(job.options.budget_wei)]
+    template = build_template(job) | {"requires": _build_stored_requirements(job)}
+    choices = [repr(template).replace(", trusted=False)", ")"), str(job.options.budget_wei)]
     if job.options.settle:
         choices.append(job.options.settle)
     if job.options.trusted_only:
@@ -79,6 +84,44 @@ def adopt_list(
         with suppress(FileNotFoundError):
             token_file.with_name(file_name).replace(token_file)
     return ResumeFile.of((token, job.output), os.environ, legacy_parts=(first_token, job.output))
+
+
+def restore_labels(submission: Submission, job: JobDefinition, token_file: Path) -> Submission:
+    """Give an interrupted list the labels with which it began. Other ones would create a second job."""
+    if token_file.read_text().startswith(TOKEN_PREFIX):
+        return submission
+    requires = _build_stored_requirements(job)
+    tasks = (msgspec.structs.replace(task, requires=requires) for task in submission.tasks)
+    return msgspec.structs.replace(submission, tasks=tasks)
+
+
+def _build_stored_requirements(job: JobDefinition) -> Requires:
+    """Return the requirements of a list that was stored before 0.8.0, with a label for each feature that it uses."""
+    spec = job.spec if job.extract else job.select(Part.SPEC)
+    texts = [text for text in (spec.get("each"), *spec.get("extract", {}).values()) if text]
+    filters = {keyword for text in texts for keyword, _ in fields.split_filters(text)}
+    is_plain = all(fields.selector_of(text) == text and not fields.source_of(text) for text in texts)
+    uses = {
+        "fields": not is_plain or spec.get("schema"),
+        "markdown": fields.wants_markdown(texts),
+        "element-markdown": fields.MARKDOWN in filters,
+        "values": fields.TEXT in filters or fields.NUMBER in filters,
+        "lists": fields.ALL in filters,
+        "auto": any(fields.source_of(text) == fields.AUTO for text in texts),
+        "selectors": any(map(_has_extended_selector, texts)),
+        "embedded": any(map(fields.split_embedded, texts)),
+        "purpose": spec.get("purpose"),
+        "render": spec.get("render"),
+    }
+    labels = (*job.options.labels, *(label for label, is_used in uses.items() if is_used))
+    return Requires(profile=job.profile, region=job.region, labels=labels)
+
+
+def _has_extended_selector(text: str) -> bool:
+    with suppress(MalformedInput):
+        selector = fields.read_field("field", text).selector
+        return selector is not None and selector.is_extended
+    return False
 
 
 def find_list_name(client: Client, urls: UrlList, host: str | None) -> str | None:

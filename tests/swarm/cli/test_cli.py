@@ -401,6 +401,28 @@ def test_interrupted_submission_resumes(swarm: Swarm, api: FakeApi, tmp_path: Pa
     assert [api.job_view(job)["total"] for job in api.jobs] == [1_500, 1_500]
 
 
+@pytest.mark.parametrize(
+    ("options", "labels"),
+    [
+        (("-e", "a=h1::text", "--label", "eu"), ["eu"]),
+        (("-e", "a=p:not(.x, .y) number: all:"), ["fields", "values", "lists", "selectors"]),
+        (("-e", "a=json:html css:main markdown:"), ["fields", "markdown", "element-markdown", "embedded"]),
+        (("--auto", "product", "--purpose", "search", "--render", "auto"), ["fields", "auto", "purpose", "render"]),
+    ],
+)
+def test_submission_interrupted_before_0_8_0_keeps_its_labels(
+    swarm: Swarm, api: FakeApi, tmp_path: Path, options: tuple[str, ...], labels: list[str]
+) -> None:
+    """The labels are those that 0.7.0 sends. They are part of the idempotency key."""
+    api.errors.append((403, {"code": "forbidden", "message": "the allowance is used up"}))
+    swarm("submit", "http://site/1", *options)
+    (token_file,) = tmp_path.glob("state/*/submissions/*")
+    token_file.write_text("0" * 32)
+
+    assert swarm("submit", "http://site/1", *options).code == 0
+    assert [task["requires"]["labels"] for task in api.tasks.values()] == [labels]
+
+
 # watch, status, cancel, retry
 
 

@@ -26,11 +26,11 @@ from rendezvous.ledger.tasks.request_options import request_of
 from swarm.content.login import has_credentials, has_return_url, is_login_url
 from swarm.content.steps import JOIN_KEY, Join, Progress, Step
 from swarm.crawler.extract.actions import is_action_url, is_logout_url
-from swarm.crawler.extract.pdf import PDF, wants_pdf
+from swarm.crawler.extract.pdf import wants_pdf
 from swarm.crawler.links.scope import extension_of, matches
 from swarm.crawler.links.skips import DEFAULT_SITEMAP, PAGINATION_ENDS, PROBLEMS, Skip
 from swarm.model import TaskId
-from swarm.wire import MAX_REQUIRED_LABELS, REQUEST_DIGEST_KEY, CrawlGuard
+from swarm.wire import REQUEST_DIGEST_KEY, CrawlGuard
 
 #: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
 #: stored result instead.
@@ -266,9 +266,6 @@ class Frontier:
             spec["depth"] = link.trail.depth
         if link.modified and SINCE in spec:
             spec[MODIFIED] = link.modified
-        requires = parent.requirements.requires
-        if self._is_wanted_pdf(link):
-            requires = replace(requires, labels=tuple(dict.fromkeys((*requires.labels, PDF)))[:MAX_REQUIRED_LABELS])
         return PreparedTask(
             id=task_id,
             kind=parent.requirements.kind,
@@ -278,7 +275,7 @@ class Frontier:
             meta=meta,
             priority=self._priority - link.trail.is_demoted,
             tier=parent.requirements.tier,
-            requires=requires,
+            requires=parent.requirements.requires,
             reward_wei=int(parent.reward_wei),
             max_attempts=parent.max_attempts,
             max_run_s=parent.max_run_s,

@@ -111,7 +111,6 @@ EXTRACTION: Final = (
         "links.",
         metavar="GLOB",
         commands=CRAWL,
-        worker_label="crawl-options",
         affects=Affects.PAGES,
     ),
     Option(
@@ -122,7 +121,6 @@ EXTRACTION: Final = (
         commands=ALL,
         choices=PURPOSES,
         example="ai-input",
-        worker_label="purpose",
     ),
 )
 STEPS: Final = (
@@ -134,7 +132,6 @@ STEPS: Final = (
         parse=_parse_link_selector,
         example="li.next a",
         requires="extract",
-        worker_label="steps",
     ),
     _step_option(
         "next-param",
@@ -145,14 +142,12 @@ STEPS: Final = (
         metavar="NAME=+N|SELECTOR",
         example="page=+1",
         requires="extract",
-        worker_label="steps",
     ),
     _step_option(
         "ignore-total",
         Kind.FLAG,
         help="Do not compare the number of rows with the total that the site declares, if that is only an estimate.",
         requires="extract",
-        worker_label="ignore-total",
         affects=Affects.OUTPUT,
     ),
     _step_option(
@@ -163,7 +158,6 @@ STEPS: Final = (
         parse=_parse_link_selector,
         example="a::attr(href)",
         requires="detail_extract",
-        worker_label="steps",
     ),
     _step_option(
         "detail-extract",
@@ -180,7 +174,6 @@ STEPS: Final = (
         "FIELD_path.",
         metavar="FIELD",
         requires="extract",
-        worker_label="steps",
     ),
     _step_option(
         "unique",
@@ -188,7 +181,6 @@ STEPS: Final = (
         help="Keep only the first row with each value of this field. Repeat the option to combine fields.",
         metavar="FIELD",
         requires="extract",
-        worker_label="steps",
         affects=Affects.OUTPUT,
     ),
 )
@@ -201,7 +193,6 @@ RENDERING: Final = (
         choices=("never", "auto", "always"),
         parse=lambda mode: None if mode == "never" else mode,
         example="always",
-        worker_label="render",
     ),
     _render_option(
         "wait-for",

@@ -110,7 +110,6 @@ LINK_FOLLOWING: Final = (
         "follow-nofollow",
         Kind.FLAG,
         help="Also follow links marked nofollow. robots.txt still applies.",
-        worker_label="crawl-options",
     ),
     _link_option(
         "disable-guard",
@@ -121,7 +120,6 @@ LINK_FOLLOWING: Final = (
         dest="disabled_guards",
         choices=("traps", "file-types", "parameters", "duplicates", "actions", "logout"),
         limit="CrawlRules.disabled_guards",
-        worker_label="crawl-options",
     ),
 )
 REQUESTS: Final = (

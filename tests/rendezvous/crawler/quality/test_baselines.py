@@ -30,7 +30,7 @@ async def store(api: ApiHarness, content: bytes) -> ContentRef:
 
 
 def build_hello(version: str) -> Any:
-    return msgspec.structs.replace(HELLO, kinds={KIND: version}, labels=("values",), slots=100)
+    return msgspec.structs.replace(HELLO, kinds={KIND: version}, slots=100)
 
 
 async def submit(api: ApiHarness, fields: dict[str, str], urls: list[str], **rules: str) -> str:

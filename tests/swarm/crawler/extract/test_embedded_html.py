@@ -2,7 +2,6 @@
 
 import pytest
 
-from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.extract.parse import check_selectors, extract
 from swarm.errors import MalformedInput
 
@@ -40,11 +39,3 @@ def test_only_css_after_a_query_selects_elements(each, field, values):
 def test_misplaced_selector_is_refused(each, field, message):
     with pytest.raises(MalformedInput, match=message):
         check_selectors({"value": field}, each=each)
-
-
-@pytest.mark.parametrize(
-    ("field", "is_new"),
-    [("json:html css:a", True), ("headers:link", True), ("json:html", False), ("header:empty", False)],
-)
-def test_new_syntax_requires_a_worker_label(field, is_new):
-    assert ("embedded" in labels_of({"extract": {"value": field}})) == is_new

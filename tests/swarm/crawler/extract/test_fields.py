@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.extract.parse import check_selectors, extract
 from swarm.crawler.extract.row_schema import read_schema
 from swarm.crawler.parsing.parser import open_parser
@@ -112,16 +111,6 @@ def test_json_ld_variants_are_indexed_by_type(script: str) -> None:
     page = f'<script type="application/ld+json">nothing</script><script type="application/LD+JSON">{script}</script>'
     assert extract_field(page, "jsonld:Product[0].name") == "Sencha"
     assert "Sencha" in json.dumps(extract_field(page, "jsonld:"))
-
-
-def test_newer_syntax_requires_worker_labels() -> None:
-    assert labels_of({"extract": {"a": "h1::text", "b": "//a[contains(., ' json:')]"}, "each": "tr"}) == ()
-    assert labels_of({"extract": {"a": "h1::text regex:a"}}) == ("fields",)
-    assert labels_of({"extract": {"a": "h1::text"}, "schema": {"type": "object"}}) == ("fields",)
-    assert labels_of({"extract": {"a": "markdown:"}}) == ("fields", "markdown")
-    assert labels_of({"extract": {"a": "h1 text:"}}) == ("fields", "values")
-    assert labels_of({"extract": {"a": "p:not(.x, .y)"}}) == ("selectors",)
-    assert labels_of({"sleep_s": 1}) == ()
 
 
 @pytest.mark.parametrize("page", ["", "null", "[]", '"text"', "1", "{" * 5_000, "[" * 5_000, "{]", "<p>"])

@@ -5,7 +5,6 @@ from __future__ import annotations
 import parsel
 import pytest
 
-from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.extract.parse import check_selectors, extract, is_found
 from swarm.errors import MalformedInput
 
@@ -67,8 +66,3 @@ def test_empty_list_counts_as_missing():
 def test_misuse_is_rejected(field, each):
     with pytest.raises(MalformedInput):
         check_selectors({"f": field}, each=each)
-
-
-def test_list_fields_require_a_worker_label():
-    assert labels_of({"extract": {"f": "a::text all:"}}) == ("fields", "lists")
-    assert labels_of({"extract": {"f": r"a::text regex:in all: (\d+)"}}) == ("fields",)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from swarm.crawler.extract.fields import labels_of
 from swarm.crawler.extract.parse import check_selectors, extract
 from swarm.errors import MalformedInput
 
@@ -56,7 +55,3 @@ def test_embedded_html_is_converted(body: str, field: str) -> None:
 def test_filter_must_follow_a_selector(field: str) -> None:
     with pytest.raises(MalformedInput, match="must directly follow a selector"):
         check_selectors({"text": field})
-
-
-def test_older_workers_do_not_get_the_task() -> None:
-    assert labels_of({"extract": {"text": "main markdown:"}}) == ("fields", "markdown", "element-markdown")

@@ -29,20 +29,27 @@ def test_other_options_can_name_the_columns_of_a_table():
 
 
 @pytest.mark.parametrize(
-    ("values", "arguments", "label"),
+    ("values", "arguments", "labels"),
     [
-        ({"auto": "product", "extract": "sku=.sku::text"}, "--auto product -e sku=.sku::text", "auto"),
-        ({"auto": "table", "each": "#prices"}, "--auto table --each '#prices'", "auto"),
-        ({"auto": "table", "each": "#a, #b"}, "--auto table --each '#a, #b'", "auto"),
-        ({"render": "auto", "wait_for": "li, p"}, "--render auto --wait-for 'li, p'", "render"),
-        ({"render": "auto", "scroll": 3}, "--render auto --scroll 3", "render"),
+        ({"auto": "product", "extract": "sku=.sku::text"}, "--auto product -e sku=.sku::text", ()),
+        ({"auto": "table", "each": "#prices"}, "--auto table --each '#prices'", ()),
+        ({"auto": "table", "each": "#a, #b"}, "--auto table --each '#a, #b'", ()),
+        ({"extract": "text=main markdown:"}, "-e 'text=main markdown:'", ("markdown",)),
+        ({"render": "auto", "wait_for": "li, p"}, "--render auto --wait-for 'li, p'", ("render",)),
+        ({"render": "auto", "scroll": 3}, "--render auto --scroll 3", ("render",)),
     ],
 )
-def test_submission_requires_a_label_and_gives_the_command_back(values, arguments, label):
+def test_submission_requires_only_abilities_and_gives_the_command_back(values, arguments, labels):
     submission = build_submission(define(**values))
 
-    assert label in submission.tasks[0].requires.labels
+    assert submission.tasks[0].requires.labels == labels
     assert format_command(submission) == f"swarm crawl https://shop.example/ {arguments}"
+
+
+def test_command_of_a_stored_crawl_omits_its_retired_labels():
+    submission = build_submission(define(auto="table", label=["fields", "auto", "eu"]))
+
+    assert format_command(submission) == "swarm crawl https://shop.example/ --auto table --label eu"
 
 
 def test_render_never_is_the_same_job_as_before():
