@@ -440,9 +440,6 @@ class Client(ScheduleCalls, OpenJobCalls):
         """Requeue a job's failed tasks, and return a dictionary with their number in ``changed``."""
         return self._connection.call("POST", f"/v1/jobs/{job}/replay", dict[str, Any])
 
-    # Aliases for the former method names.
-    replay, replay_job = retry, retry_job
-
     # Reading results
 
     def results(self, job: JobId, *, follow: bool = False) -> Iterator[Result]:

@@ -4,23 +4,20 @@ from __future__ import annotations
 
 import logging
 import os
-import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-import msgspec
-
 from swarm.api.results import describe_rendering
 from swarm.client import Client, Result
 from swarm.crawler.extract.fields import check_dependencies
 from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission, submission_of
+from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows
 from swarm.crawler.jobs.keywords import split_keywords
-from swarm.crawler.jobs.options import OPTIONS, options_of
+from swarm.crawler.jobs.options import OPTIONS
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.reports.builder import ReportBuilder
@@ -28,11 +25,10 @@ from swarm.crawler.reports.catalog import UNREADABLE
 from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
 from swarm.errors import MalformedInput
 from swarm.jobs.option_types import Part
-from swarm.jobs.runner import list_job_options, open_run
+from swarm.jobs.runner import open_run
 from swarm.model import DISCARDED, Reason
 from swarm.web.own_request import read_options
-from swarm.wire import AcceptedBy, CrawlRules, OnDrop, RequestOptions, Submission
-from swarm.wire.base import EXPOSURE_WARNING
+from swarm.wire import RequestOptions, Submission
 
 _log = logging.getLogger(__name__)
 
@@ -48,7 +44,6 @@ def crawl(
     allow_private: bool = False,
     contact: str | None = None,
     max_time_s: float = MAX_TIME_S,
-    rules: Mapping[str, Any] | None = None,
     request: Mapping[str, Any] | None = None,
     resumable: bool = False,
     site_ca_file: str | Path | None = None,
@@ -74,7 +69,6 @@ def crawl(
         allow_private: Allow requests to localhost and private networks.
         contact: A URL or email address for site owners, sent in the ``User-Agent`` header.
         max_time_s: The number of seconds after which no more pages are fetched. At most 30 days.
-        rules: An older way to pass ``scope``, ``depth`` and the other crawl rules. Use ``options``.
         request: HTTP options: ``headers`` and ``cookies``, which are dictionaries sent only to the sites of ``urls``,
             and ``proxy``. With the ``next-param`` option, also ``method`` and ``body``.
         resumable: If iteration stops early or the program crashes, let an identical call resume the crawl. That call
@@ -95,8 +89,8 @@ def crawl(
         says whether the crawl is complete. An incomplete crawl is also logged as a warning.
 
     Raises:
-        MalformedInput: A URL, a selector, the schema or the request options are invalid, or an example is not on the
-            first page.
+        MalformedInput: A URL, a selector, the schema or the request options are invalid, ``each`` or ``schema`` is
+            passed without fields, or an example is not on the first page.
         BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
         IncompleteRun: The option ``strict`` is set, and the crawl is incomplete or has a broken link. Raised after the
             last row.
@@ -108,14 +102,10 @@ def crawl(
             for row in crawl("https://shop.example/", title="h1::text", price=".price::text"):
                 print(row["title"], row["price"])
     """
-    # These parameters are newer than fields of the same name.
-    newer: dict[str, Any] = {"concurrency": concurrency, "host_concurrency": host_concurrency, "options": options}
-    fields |= {name: newer.pop(name) for name, value in list(newer.items()) if isinstance(value, str)}
+    if isinstance(options, str):
+        raise MalformedInput(f"options= takes a dictionary; for a field, use extract={{'options': {options!r}}}")
     selectors, other_options = split_keywords(fields, crawl.__kwdefaults__ or ())
-    other_options |= newer.pop("options", None) or {}
-    if (each or schema) and not (extract or selectors or other_options):  # released versions accept this
-        warnings.warn("each and schema are ignored without fields", stacklevel=2)
-        each = schema = None
+    other_options |= options or {}
     values = {
         "extract": dict(extract or {}, **selectors),
         "each": each,
@@ -127,13 +117,15 @@ def crawl(
         "allow_private": bool(allow_private),
         "contact": contact,
         "site_ca_file": site_ca_file and str(site_ca_file),
+        "concurrency": concurrency,
+        "host_concurrency": host_concurrency,
     }
-    job = _define_crawl(urls, {**values, **newer, **_check_rules(rules), **other_options})
+    job = _define_crawl(urls, values | other_options)
     request_options = _check_crawl(job, request, is_local=client is None)
     resume = None
     if resumable:
         key = compute_key(job, request_options, "crawl()")
-        resume = ResumeFile.of_key(key, resume_keys.find_call(job, rules, request))
+        resume = ResumeFile.of_key(key, *resume_keys.find_calls(job, other_options, request))
     return Rows(partial(_run_crawl, job, request_options, client, resume))
 
 
@@ -157,13 +149,6 @@ def acrawl(*urls: str | Iterable[str], **options: Any) -> AsyncRows:
                 print(row["title"])
     """
     return AsyncRows(crawl(*urls, **options))
-
-
-def _check_rules(rules: Mapping[str, Any] | None) -> Mapping[str, Any]:
-    names = [option.name for option in options_of("crawl", Part.RULES)]
-    if unknown := [name for name in rules or () if name not in names]:
-        raise MalformedInput(f"unknown rule {unknown[0]}; valid rules are {', '.join(names)}")
-    return rules or {}
 
 
 def _define_crawl(urls: Iterable[str | Iterable[str]], values: Mapping[str, Any]) -> JobDefinition:
@@ -250,23 +235,3 @@ def _read_rows(client: Client, result: Result, *, has_fields: bool) -> Iterator[
         if outcome.record_count is None:  # otherwise it is a sitemap or feed
             body = None if outcome.body is None else client.content(outcome.body.cid)
             yield base | {"_body": body} | describe_rendering(outcome)
-
-
-def start_crawl(
-    client: Client,
-    rules: CrawlRules,
-    spec: Mapping[str, Any],
-    *,
-    name: str | None = None,
-    max_time_s: float = MAX_TIME_S,
-    request: RequestOptions | None = None,
-    on_drop: OnDrop | None = None,
-    acceptance: AcceptedBy | None = None,
-) -> str:
-    """Submit a crawl's start URLs and return the job ID."""
-    submission = submission_of(rules, spec, name=name, max_time_s=max_time_s, request=request)
-    options = list_job_options(msgspec.structs.replace(submission, on_drop=on_drop, acceptance=acceptance))
-    receipt = client.submit(submission.tasks, name=submission.name, **options)
-    if EXPOSURE_WARNING in receipt.warnings:
-        _log.warning("%s", EXPOSURE_WARNING)
-    return receipt.job

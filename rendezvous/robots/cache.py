@@ -30,6 +30,7 @@ from rendezvous.robots.outages import Outages
 from rendezvous.robots.store import RobotsStore
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.net.backoff import backoff_delay
+from swarm.urls.canonical import origin_of
 from swarm.web.access import SiteAccess
 from swarm.web.blocked import retry_after
 from swarm.web.capture import HostUnreachable, MissingAddressFamily, TaskFailed
@@ -39,7 +40,7 @@ from swarm.web.pool import limit_to_descriptors
 from swarm.web.robots import LONG_RULES_CHARS, RobotsRules, extract_rules
 from swarm.web.robots_file import asks_to_wait, fetch_robots
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import canonical_or_refused, origin_of
+from swarm.web.transfer import canonical_or_refused
 from swarm.wire import RobotsAnswer
 
 #: The maximum cache lifetime recommended by RFC 9309 §2.4.

@@ -32,7 +32,7 @@ class Membership(Response, frozen=True):
         network_id: The swarm's ID.
         api_key: The worker's API key.
         payout: The address that receives rewards, or None for the worker's own.
-        url: The root URL that issued the key. None in files written by older versions.
+        url: The root URL that issued the key. None in files that earlier releases stored.
         trusted_invite: The hash of the trusted invite that the worker enrolled with, if any.
     """
 

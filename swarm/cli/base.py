@@ -11,7 +11,6 @@ import importlib
 import os
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
@@ -54,23 +53,19 @@ class LazyGroup(SectionedGroup):
 
     Args:
         lazy: Command name → ``module:attribute``.
-        former: Old command name → current name. Old names still work, but are not listed in the help.
     """
 
     command_sections = COMMAND_SECTIONS
 
-    def __init__(
-        self, *args: Any, lazy: Mapping[str, str], former: Mapping[str, str] = MappingProxyType({}), **kwargs: Any
-    ) -> None:
+    def __init__(self, *args: Any, lazy: Mapping[str, str], **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.lazy = lazy
-        self.former = former
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         return list(self.lazy)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        path = self.lazy.get(self.former.get(cmd_name, cmd_name))
+        path = self.lazy.get(cmd_name)
         if path is None:
             return None
         module, attribute = path.split(":")

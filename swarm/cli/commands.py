@@ -45,16 +45,7 @@ COMMANDS: Final = {
 }
 
 
-#: Old command names that still work.
-COMMAND_ALIASES: Final = {"replay": "retry"}
-
-
-@click.group(
-    cls=LazyGroup,
-    lazy=COMMANDS,
-    former=COMMAND_ALIASES,
-    context_settings={"help_option_names": ["-h", "--help"]},
-)
+@click.group(cls=LazyGroup, lazy=COMMANDS, context_settings={"help_option_names": ["-h", "--help"]})
 @click.version_option(package_name="task-swarm", message="%(version)s")
 def cli() -> None:
     """Run Python programs and web crawls on a peer-to-peer task swarm.

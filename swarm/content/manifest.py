@@ -7,7 +7,7 @@ secrets: ``UrlOutcome.headers`` is limited to ``STORED_HEADERS``, and raw respon
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final, Literal, get_args
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 import orjson
@@ -55,7 +55,6 @@ UNREADABLE_NUMBERS: Final = "_unreadable"
 
 
 Change = Literal["new", "changed", "unchanged", "gone"]
-_CHANGES: Final = (None, *get_args(Change))
 
 
 class ContentRef(Response, frozen=True):
@@ -181,23 +180,6 @@ class UrlOutcome(Response, frozen=True):
         content_type = self.headers.get("content-type", "").replace("xhtml+xml", "")
         has_only_links = self.body is not None and self.links is not None and not self.record_count
         return has_only_links and ("xml" in content_type or "gzip" in content_type)
-
-    def __post_init__(self) -> None:
-        """Accept the first release's positional order, too: ``..., record_count, reason, detail, took_s``.
-
-        The second release put other fields in these three positions. Their types tell the two orders apart.
-        """
-        reason: object = self.links
-        took_s: object = self.taken_over
-        if isinstance(reason, str) or self.change not in _CHANGES or isinstance(took_s, (int, float)):
-            for source, target, default in (
-                ("links", "reason", None),
-                ("change", "detail", None),
-                ("taken_over", "took_s", ()),
-            ):
-                if (value := getattr(self, source)) != default:
-                    msgspec.structs.force_setattr(self, target, value)
-                    msgspec.structs.force_setattr(self, source, default)
 
 
 class Manifest(Response, frozen=True, kw_only=True):

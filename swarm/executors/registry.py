@@ -105,11 +105,6 @@ def is_built_in(executor: object) -> bool:
     return f"{type(executor).__module__}:{type(executor).__name__}" in BUILT_IN.values()
 
 
-def list_plugin_kinds(executors: Mapping[str, object]) -> tuple[str, ...]:
-    """Return the kinds that run code from outside this project."""
-    return tuple(kind for kind in executors if not is_built_in(executors.get(kind)))
-
-
 def check_spec(kind: str, spec: Mapping[str, Any]) -> None:
     """Validate the spec of a built-in kind. Specs of plugins are not checked.
 

@@ -25,7 +25,7 @@ _CIPHERS: Final = (
 
 
 def user_agent(contact: str | None, *, role: str) -> str:
-    """Build the User-Agent, such as ``task-swarm/0.1.0 (+https://example.org/bot; worker 0x71C7656E)``.
+    """Build the User-Agent, such as ``task-swarm/VERSION (+https://example.org/bot; worker 0x71C7656E)``.
 
     Raises:
         ConfigurationError: The contact has characters that are not allowed in the header.

@@ -23,7 +23,7 @@ from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, 
 from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable
 from swarm.net.proxy import proxy_of
-from swarm.urls.canonical import host_of
+from swarm.urls.canonical import host_of, origin_of
 from swarm.web.agent import is_swarm_agent, trusted_cas, user_agent
 from swarm.web.blocked import raise_if_blocked
 from swarm.web.capture import Capture, SiteOptedOut, TaskDeclined, TaskDeferred, TaskFailed
@@ -55,7 +55,7 @@ from swarm.web.robots_source import (
     RobotsSource,
 )
 from swarm.web.signature import RequestSigner
-from swarm.web.transfer import Hop, RequestParts, canonical_or_refused, get_once, origin_of, resolve_route
+from swarm.web.transfer import Hop, RequestParts, canonical_or_refused, get_once, resolve_route
 from swarm.wire import RequestOptions
 from swarm.wire.workers import TaskFilter
 

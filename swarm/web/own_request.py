@@ -17,10 +17,10 @@ import msgspec
 from swarm.errors import MalformedInput
 from swarm.model import Reason
 from swarm.net.proxy import proxy_of
-from swarm.urls.canonical import canonical, keep_spelling
+from swarm.urls.canonical import canonical, keep_spelling, origin_of
 from swarm.web.capture import TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.transfer import Hop, RequestParts, origin_of
+from swarm.web.transfer import Hop, RequestParts
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
 

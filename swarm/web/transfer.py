@@ -25,8 +25,7 @@ from swarm.model import Reason
 from swarm.net.certificates import speaks_plain_http
 from swarm.net.proxy import Proxy
 from swarm.stored_text import PROXY_FAILURE
-from swarm.urls.canonical import DEFAULT_PORTS, canonical, join_url, keep_spelling
-from swarm.urls.canonical import origin_of as origin_of  # noqa: PLC0414 -- it was released here
+from swarm.urls.canonical import DEFAULT_PORTS, canonical, join_url, keep_spelling, origin_of
 from swarm.web.capture import HostUnreachable, TaskFailed
 from swarm.web.connection import Connection, dial
 from swarm.web.cookies import Cookies

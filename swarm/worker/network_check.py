@@ -16,9 +16,10 @@ import trio
 
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.net.proxy import proxy_of
+from swarm.urls.canonical import origin_of
 from swarm.web.capture import TaskFailed
 from swarm.web.guard import Guard
-from swarm.web.transfer import host_and_port, origin_of, resolve_route
+from swarm.web.transfer import host_and_port, resolve_route
 from swarm.wire import TaskBody
 from swarm.worker.selfcheck import UNRELATED_HOSTS, host_group
 

@@ -19,9 +19,9 @@ from cachetools import LRUCache
 
 from swarm.content.login import has_credentials
 from swarm.model import JobId, Reason
+from swarm.urls.canonical import origin_of
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.web.transfer import origin_of
 from swarm.wire import RequestOptions, TaskBody
 from swarm.worker.traffic import Meter, Traffic
 

@@ -17,6 +17,7 @@ from pathlib import Path
 import mcp
 import pytest
 
+from harness.crawls import start_crawl
 from harness.mcp_session import TITLE, ToolError, open_session, page
 from harness.network.netns import new_namespace
 from harness.patience import TEST_TIMEOUT_S
@@ -25,7 +26,6 @@ from harness.preloaded import run
 from harness.scene import Scene, command, until
 from harness.sites import open_site, redirect, reply
 from swarm.client import Client
-from swarm.crawling import start_crawl
 from swarm.mcp.arguments import read_arguments
 from swarm.mcp.paging import PagedText
 from swarm.mcp.policy import Policy

@@ -13,6 +13,7 @@ import attrs
 import httpx
 import pytest
 
+from harness.crawls import start_crawl
 from harness.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run as run_command
@@ -27,7 +28,6 @@ from swarm.crawler.outputs.saving import default_rows, save
 from swarm.crawler.reports.builder import read_report
 from swarm.crawler.reports.decisions import exit_code
 from swarm.crawling import crawl as crawl_from_python
-from swarm.crawling import start_crawl
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions

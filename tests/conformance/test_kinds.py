@@ -12,12 +12,12 @@ from importlib import import_module
 import attrs
 import pytest
 
+from harness.crawls import start_crawl
 from harness.kind_sites import KINDS, SiteModel, open_sites
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, WaitTimeout
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import normalize_start_urls
-from swarm.crawling import start_crawl
 from swarm.wire import CrawlRules
 
 for module in ("kinds", "kinds_by_address"):

@@ -32,6 +32,8 @@ def test_arguments_are_validated_before_starting() -> None:
     ("options", "spelling"),
     [
         ({"scope": "page"}, "options={'scope': 'page'}"),
+        ({"rules": {"depth": 1}}, "options= for a dictionary of options"),
+        ({"options": "select::text"}, "extract={'options': 'select::text'}"),
         ({"max_pages": 3}, "options={'max_pages': 3}"),
         ({"rate": 50}, "rate_per_s=50"),
         ({"max_time": 60}, "max_time_s=60"),
@@ -224,3 +226,9 @@ def test_options_are_those_of_the_command_line() -> None:
         swarm.crawl("http://site/", options={"maxpages": 1})
     with pytest.raises(MalformedInput, match="request="):
         swarm.crawl("http://site/", options={"header": "A: 1"})
+
+
+@pytest.mark.parametrize("arguments", [{"each": "li"}, {"schema": {"type": "object"}}])
+def test_each_and_schema_require_fields(arguments):
+    with pytest.raises(MalformedInput, match="extract"):
+        swarm.crawl("http://site/", **arguments)

@@ -207,8 +207,11 @@ def test_an_interrupted_python_crawl_resumes(root: Root, monkeypatch: pytest.Mon
     enter(root.scene.directory / "python", root, monkeypatch)
     jobs = list_jobs(root)
 
+    arguments = dict(recorded.PYTHON_CRAWL)
+    arguments["options"] = arguments.pop("rules")  # the upgrade step of 0.8.0
+
     with Client(root.url, root.operator_key) as client:
-        rows = list(swarm.crawl(f"{SITE}/list/1", client=client, **recorded.PYTHON_CRAWL))
+        rows = list(swarm.crawl(f"{SITE}/list/1", client=client, **arguments))
 
     assert list_jobs(root) == jobs
     assert Counter((row["_url"], row["name"]) for row in rows) == {(url, f"Item {item}"): 1 for url, item in ITEMS}

@@ -56,8 +56,8 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
         )
         key = compute_key(definition, request, name, urls=urls)
         token_file = state_directory(os.environ) / "submissions" / key
-        released = resume_keys.adopt_list(definition, request, urls, name, token_file)
-        resume = ResumeFile.of_key((key, definition.output), released) if target else None
+        former = resume_keys.adopt_list(definition, request, urls, name, token_file)
+        resume = ResumeFile.of_key((key, definition.output), former) if target else None
 
         def build() -> Submission:
             default_name = name or _find_host(definition, urls)

@@ -39,7 +39,6 @@ MAX_SHOWN_ERRORS: Final = 5
 MAX_SHOWN_CHARS: Final = 80
 
 url_column_option = add_flags(["url_column"])
-columns_option = add_flags(["columns"])
 encoding_option = add_flags(["encoding"])
 
 

@@ -8,7 +8,6 @@ from collections.abc import Iterable
 import click
 
 from swarm.cli.base import as_json, connect, expect_job, job_argument, print_notice
-from swarm.cli.flags import add_flags
 from swarm.cli.output import print_json
 from swarm.cli.references import latest_job
 from swarm.cli.tables import print_table
@@ -16,8 +15,6 @@ from swarm.formatting.counts import number_of
 from swarm.formatting.terminal import fit
 from swarm.process.command_line import Command
 from swarm.wire import ACCESS_LOST, FieldWarning, JobView
-
-on_drop_option = add_flags(["on_drop"])
 
 
 @click.command(

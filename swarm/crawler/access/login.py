@@ -24,13 +24,12 @@ from swarm.crawler.extract.forms import Form
 from swarm.crawler.extract.login_page import Mark
 from swarm.errors import MalformedInput
 from swarm.model import Reason
-from swarm.urls.canonical import canonical
+from swarm.urls.canonical import canonical, origin_of
 from swarm.web.capture import TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.encodings import charset_of, encoding_of
 from swarm.web.own_request import is_same_site
 from swarm.web.refresh import refresh_of
-from swarm.web.transfer import origin_of
 from swarm.wire import Login, RequestOptions
 from swarm.wire.fetching import LoginEvidence
 

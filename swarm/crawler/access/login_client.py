@@ -13,7 +13,7 @@ from swarm.crawler.access.login_form import Submission
 from swarm.crawler.extract.login_page import LoginPage
 from swarm.model import Reason
 from swarm.net.proxy import proxy_of
-from swarm.urls.canonical import canonical
+from swarm.urls.canonical import canonical, origin_of
 from swarm.web.access import SiteAccess
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.cookies import Cookies
@@ -21,7 +21,7 @@ from swarm.web.encodings import charset_of
 from swarm.web.own_request import RequestBuilder, is_same_site
 from swarm.web.response import Caps
 from swarm.web.robots import RobotsRules
-from swarm.web.transfer import Hop, RequestParts, get_once, origin_of, resolve_route
+from swarm.web.transfer import Hop, RequestParts, get_once, resolve_route
 from swarm.wire import RequestOptions
 
 #: For one request, not counting the wait for the rate limit.

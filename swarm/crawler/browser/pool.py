@@ -20,12 +20,12 @@ from swarm.crawler.browser.tab import Tab
 from swarm.errors import ConfigurationError
 from swarm.process.exception_groups import single_exception
 from swarm.process.platform import is_executable_memory_denied
+from swarm.urls.canonical import origin_of
 from swarm.web.capture import Capture, TaskFailed
 from swarm.web.cookies import Cookies
 from swarm.web.fetcher import Fetcher
 from swarm.web.gate import OPEN, Gate
 from swarm.web.own_request import PLAIN
-from swarm.web.transfer import origin_of
 from swarm.wire import RequestOptions
 
 log = structlog.get_logger()

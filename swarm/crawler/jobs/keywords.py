@@ -35,8 +35,7 @@ def split_keywords(keywords: Mapping[str, Any], parameters: Collection[str]) -> 
         option = option if option is not None and "crawl" in option.commands else None
         is_page_field = value is True and (option is None or option.part is Part.FIELD)
         if name in _RESERVED or not (isinstance(value, str) or value is False or is_page_field):
-            spelling = _spell(option, value, parameters) if option else f"options={{{name!r}: {value!r}}} for an option"
-            raise MalformedInput(f"{name}= is not a field selector; use {spelling}")
+            raise MalformedInput(f"{name}= is not a field selector; use {_suggest(name, option, value, parameters)}")
         if value is False:
             continue
         if value is True:
@@ -58,6 +57,15 @@ def split_keywords(keywords: Mapping[str, Any], parameters: Collection[str]) -> 
                     stacklevel=3,
                 )
     return fields, options
+
+
+def _suggest(name: str, option: Option | None, value: Any, parameters: Collection[str]) -> str:
+    """Return the argument to use in place of one that is not a field."""
+    if option is not None:
+        return _spell(option, value, parameters)
+    if isinstance(value, Mapping):
+        return "options= for a dictionary of options, or extract= for one of fields"
+    return f"options={{{name!r}: {value!r}}} for an option"
 
 
 def _spell(option: Option, value: Any, parameters: Collection[str]) -> str:

@@ -80,13 +80,13 @@ class ResumeFile:
         self.path = path
         self.missing: dict[Path, str] = {}
         self.key = key or path.name
-        self._released: ResumeFile | None = None
+        self._former: list[ResumeFile] = []
 
     @classmethod
-    def of_key(cls, key: object, released: ResumeFile | None) -> ResumeFile:
-        """Return the resume file for a key. It takes over the job of ``released``, the file of an earlier release."""
+    def of_key(cls, key: object, *former: ResumeFile | None) -> ResumeFile:
+        """Return the resume file for a key. It takes over the job in a ``former`` file, of an earlier release."""
         file = cls.of([key], os.environ)
-        file._released = released
+        file._former = [*filter(None, former)]
         return file
 
     @classmethod
@@ -157,4 +157,6 @@ class ResumeFile:
 
     def _list_paths(self) -> list[Path]:
         paths = [self.path, *sorted(self.path.parent.glob(f"{self.key}*"), reverse=True)]
-        return paths + self._released._list_paths() if self._released else paths
+        for file in self._former:
+            paths += file._list_paths()
+        return paths

@@ -51,11 +51,13 @@ def find_crawl(job: JobDefinition, request: RequestOptions | None) -> ResumeFile
     return ResumeFile.of(key, os.environ)
 
 
-def find_call(job: JobDefinition, rules: Mapping[str, Any] | None, request: Mapping[str, Any] | None) -> ResumeFile:
-    """Return the file of ``crawl()``. Its key has the arguments as they were passed: lists stay lists."""
-    passed = msgspec.structs.replace(build_rules(job), **rules or {})
-    key = ["crawl()", rules_key(passed), repr(job.spec), repr(request)]
-    return ResumeFile.of([*key, *filter(None, [job.example, job.options.trusted_only])], os.environ)
+def find_calls(job: JobDefinition, options: Mapping[str, Any], request: Mapping[str, Any] | None) -> list[ResumeFile]:
+    """Return the files of ``crawl()``. If the call had ``rules=``, its key has them as they were passed, with lists."""
+    rules = build_rules(job)
+    passed = {name: value for name, value in options.items() if name in rules.__struct_fields__}
+    rest = [repr(job.spec), repr(request), *filter(None, [job.example, job.options.trusted_only])]
+    variants = (msgspec.structs.replace(rules, **passed), rules)
+    return [ResumeFile.of(["crawl()", rules_key(variant), *rest], os.environ) for variant in variants]
 
 
 def find_spider(job: JobDefinition, arguments: Sequence[str]) -> ResumeFile:

@@ -147,7 +147,7 @@ def _list_responses(page: Page) -> Sequence[ResponseHead]:
     outcome = page.outcome
     if outcome.answers:
         return outcome.answers
-    # Results from older versions have only some headers, in normalised form.
+    # Results stored by earlier releases have only some headers, in normalised form.
     status = outcome.status or HTTPStatus.OK
     phrase = HTTPStatus(status).phrase if status in {*HTTPStatus} else ""
     lines = [f"HTTP/1.1 {status} {phrase}", *(f"{name}: {value}" for name, value in outcome.headers.items())]

@@ -557,8 +557,7 @@ def test_cancel_and_retry_take_a_job_or_a_task(swarm: Swarm, api: FakeApi) -> No
     assert swarm("cancel", job).out == "1 task cancelled\n"
     assert swarm("retry", job).out == "1 task requeued\n"
     assert json.loads(swarm("cancel", job, "--json").out) == {"job": job, "changed": 1}
-    assert swarm("replay", job).out == "0 tasks requeued\n"  # its former name
-    assert "replay" not in swarm("--help").out
+    assert swarm("retry", job).out == "0 tasks requeued\n"
     gone = swarm("cancel", "0192")
     assert (gone.code, "you have no job or task with ID 0192" in gone.err) == (1, True)
 

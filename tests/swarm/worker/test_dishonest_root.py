@@ -12,10 +12,10 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.memory_api import MemoryApi, MemoryIpfs
 from swarm.errors import ApiUnreachable, MalformedInput
 from swarm.model import RefusalCode, Status
 from swarm.protocol.poll import Frame, Outcome, PollRejected, PollRequest, PollResponse
-from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import MAX_SLOTS, ErrorBody, Hello, decode
 from swarm.worker.leasing.state_machine import StateMachine
 from tests.swarm.worker.test_work import ScriptedExecutor, jumping_clock, running_worker

@@ -13,13 +13,13 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.sites import open_site, redirect, reply
 from swarm.errors import ConfigurationError
 from swarm.formatting.hours import parse_window
 from swarm.net.byte_counts import ByteCounter
 from swarm.net.counted_sockets import count_bytes
 from swarm.process.settings import load
-from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.web.capture import TaskDeclined
 from swarm.wire import RequestOptions
 from swarm.wire.workers import Stall, TaskFilter

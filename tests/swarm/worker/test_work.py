@@ -20,6 +20,7 @@ import trio
 from trio.testing import MockClock
 
 from harness.free_port import free_port
+from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.patience import TEST_TIMEOUT_S
 from swarm import __version__
 from swarm.api.client import ApiClient
@@ -34,7 +35,6 @@ from swarm.model import Cid, RefusalCode, Status
 from swarm.net.bind import Bind
 from swarm.protocol.identity import Identity
 from swarm.storage.blocks import BlockStore
-from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S
 from swarm.worker.leasing.executions import boottime

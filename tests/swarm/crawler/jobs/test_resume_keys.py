@@ -42,7 +42,7 @@ def test_files_of_release_5f68e80e_are_found(monkeypatch) -> None:
     spider = JobDefinition("submit", (), payment)
 
     files = [
-        resume_keys.find_call(call, rules, {"headers": {"A": "1"}}),
+        resume_keys.find_calls(call, rules, {"headers": {"A": "1"}})[0],
         resume_keys.find_spider(spider, ["crawl", "quotes", "-a", "tag=tea"]),
     ]
 

@@ -8,12 +8,12 @@ from typing import Any
 import trio
 from trio.testing import MockClock
 
+from harness.memory_api import MemoryIpfs
 from swarm.content.bundle import read_bundle
 from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.storage.blocks import BlockStore
-from swarm.testing import MemoryIpfs
 from swarm.worker.outbox.block_sender import BlockSender, upload_all
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file

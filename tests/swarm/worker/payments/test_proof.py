@@ -10,11 +10,11 @@ import msgspec
 import trio
 from eth_account import Account
 
+from harness.memory_api import MemoryApi, MemoryIpfs
 from swarm.model import Status
 from swarm.protocol.poll import CompletionProof, Done, Outcome
 from swarm.protocol.receipts import completion_digest
 from swarm.protocol.signing import recover
-from swarm.testing import MemoryApi, MemoryIpfs
 from swarm.wire import Completion, ErrorBody
 from tests.swarm.worker.leasing.test_leasing import Harness, done, rejected, task_id
 from tests.swarm.worker.test_work import ALICE, running_worker

@@ -1,4 +1,4 @@
-"""In-memory fakes for testing workers and code that builds on them.
+"""In-memory fakes for testing workers.
 
 ``MemoryApi`` simulates a root for one worker. It implements fences, leases, idempotent polls and the revocation of a
 previous boot's leases, and it can simulate outages and lost responses. It has no HTTP layer, scheduling policy or

@@ -1,0 +1,21 @@
+"""Submission of a crawl from its rules and spec, without following it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from msgspec.structs import replace
+
+from swarm.client import Client
+from swarm.crawler.jobs.crawls import submission_of
+from swarm.jobs.runner import list_job_options
+from swarm.wire import AcceptedBy, CrawlRules
+
+
+def start_crawl(
+    client: Client, rules: CrawlRules, spec: Mapping[str, Any], *, acceptance: AcceptedBy | None = None, **options: Any
+) -> str:
+    """Submit a crawl's start URLs and return the job ID. ``options`` are those of ``submission_of``."""
+    submission = replace(submission_of(rules, spec, **options), acceptance=acceptance)
+    return client.submit(submission.tasks, name=submission.name, **list_job_options(submission)).job
