@@ -81,6 +81,21 @@ PYTHON_API = {
     ],
     "Queues": ["swarm.queue.open_queue", "swarm.queue.Queue", "swarm.queue.Delivery", "swarm.queue.QueueStats"],
 }
+#: The parameters, fields and members that the reference omits, by the name of their class or function.
+INTERNALS = {
+    "Client": {"sleep", "clock", "rng", "kind_support", "recent_status", "completions", "results_together"},
+    "as_completed": {"raw"},
+    "result": {"raw"},
+    "Result": {"raw_record", "report", "discarded_losses"},
+    "save": {"builder"},
+    "CrawlRules": {"has_steps"},
+    "TaskBody": {
+        *("generation", "voucher_wei", "earlier", "cookies", "trusts_rows", "login_evidence", "login_agent"),
+        *("code_sender", "is_isolated", "ignores_nan_bits", "arguments", "requester", "reward_wei", "job_cores"),
+    },
+}
+#: The classes that only the swarm creates, so their constructors are omitted.
+INTERNAL_CONSTRUCTORS = {"Tools"}
 PROGRAMS: tuple[tuple[str, click.Command], ...] = (
     ("swarm", swarm_cli),
     ("swarm-worker", worker_cli),
@@ -238,8 +253,8 @@ def _tabulate_skips(reasons: list[str]) -> Iterator[str]:
 def python() -> Iterator[str]:
     yield "# Python API"
     yield "\nFor examples, see [submitting jobs](../requester.md#from-python) and [custom workers](../embedding.md)."
-    yield "\nThis page is the public API: a new module exports only names that are listed here. Undocumented names"
-    yield "that a release has exported [keep working](../upgrading.md), but other internals may change at any time."
+    yield "\nThis page and the names that the guides import are the public API. Everything else is internal, and may"
+    yield "change in any release."
     for title, paths in PYTHON_API.items():
         yield f"\n## {title}"
         for path in paths:
@@ -254,20 +269,25 @@ def python() -> Iterator[str]:
             yield f"| `{name}` | `{error.__base__.__name__}` | {_to_markdown(error).splitlines()[0]} |"
 
 
+def _get_internals(value: Any) -> set[str]:
+    return INTERNALS.get(getattr(value, "__name__", ""), set())
+
+
 def _describe_members(cls: type) -> Iterator[str]:
-    if fields := _read_comments(cls):
+    internals = _get_internals(cls)
+    if fields := {name: comment for name, comment in _read_comments(cls).items() if name not in internals}:
         yield ""
         yield from (f"- `{name}`: {comment}" for name, comment in fields.items())
     bases = [base for base in reversed(cls.__mro__) if base.__module__.startswith("swarm.")]
     members = {name: member for base in bases for name, member in vars(base).items() if not name.startswith("_")}
     for name, member in members.items():
-        if inspect.isfunction(member) or isinstance(member, property | classmethod):
+        if name not in internals and (inspect.isfunction(member) or isinstance(member, property | classmethod)):
             yield from _describe(f"#### {cls.__name__}.{name}", getattr(cls, name))
 
 
 def _describe(heading: str, value: Any) -> Iterator[str]:
     yield f"\n{heading}"
-    if callable(value) and not getattr(value, "_is_protocol", False):
+    if callable(value) and not getattr(value, "_is_protocol", False) and value.__name__ not in INTERNAL_CONSTRUCTORS:
         yield f"\n```python\n{_format_signature(value)}\n```"
     if text := _to_markdown(value):
         yield f"\n{text}"
@@ -275,7 +295,14 @@ def _describe(heading: str, value: Any) -> Iterator[str]:
 
 def _format_signature(function: Any) -> str:
     signature = inspect.signature(function)
-    parameters = [item.replace(annotation=item.empty) for item in signature.parameters.values() if item.name != "self"]
+    parameters = []
+    follows_internal = False
+    for name, item in signature.parameters.items():
+        if name in _get_internals(function):
+            follows_internal = True
+        elif name != "self":
+            kind = item.KEYWORD_ONLY if follows_internal else item.kind
+            parameters.append(item.replace(annotation=item.empty, kind=kind))
     # Replace defaults whose repr contains a memory address.
     text = function.__name__ + re.sub(r"<[^=]*>+|NOTHING", "...", str(inspect.Signature(parameters)))
     if not inspect.isclass(function):
@@ -290,12 +317,14 @@ def _to_markdown(value: Any) -> str:
     def format_section(match: re.Match[str]) -> str:
         body = textwrap.dedent(match[2])
         if match[1] not in {"Returns", "Yields"}:
+            for name in _get_internals(value):
+                body = re.sub(rf"(?m)^{name}: .*\n?(?: .*\n?)*", "", body)
             body = re.sub(r"(?m)^(\S.*?): ", r"- `\1`: ", body)
         return f"**{match[1]}**\n\n{body}"
 
     text = (inspect.getdoc(value) or "").replace("``", "`").replace("    ::\n", "").replace("::\n", ":\n")
     text = re.sub(r"(?m)^(Examples?:)\n(?= )", r"\1\n\n", text)
-    return re.sub(r"(?m)^(Args|Attributes|Returns|Yields|Raises):\n((?: .*\n?)+)", format_section, text)
+    return re.sub(r"(?m)^(Args|Attributes|Returns|Yields|Raises):\n((?: .*\n?)+)", format_section, text).rstrip()
 
 
 PAGES: dict[str, Callable[[], Iterator[str]]] = {

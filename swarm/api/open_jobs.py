@@ -170,7 +170,7 @@ class OpenJobCalls:
                 yield from self._reader.read_results(group, received=blocks, raw=raw)
 
     def result(self, task: TaskView | TaskId, *, raw: bool = False) -> Result | None:
-        """Download one task's result, or return None if it has not finished. See ``as_completed`` for ``raw``."""
+        """Download one task's result, or return None if it has not finished."""
         if isinstance(task, str):
             task = self._connection.call("GET", f"/v1/tasks/{task}", TaskView)
         if task.status not in TERMINAL:

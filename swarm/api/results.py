@@ -56,7 +56,7 @@ class Result:
         position: Increases in the order in which tasks were queued.
         raw_record: The record of a function call as it is stored, in the JSON or the binary encoding.
         report: The exception, causes and output of a failed call, in the format that ``Pool`` reads.
-        worker: The address of the worker that sent ``report``.
+        worker: The address of the worker that reported a failed call's exception.
         discarded_losses: The ``losses`` of a page that was discarded, and that therefore has no ``manifest``.
     """
 

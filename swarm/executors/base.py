@@ -92,7 +92,7 @@ class Tools:
     of the replaced function (``store_all``, ``store_file`` and ``open_writer``, or ``refetch`` and ``download``), so
     that nothing bypasses the new one.
 
-    Args:
+    Attributes:
         fetch: Fetches a URL, subject to the address guard, robots.txt and size limits. Raises ``TaskFailed`` or
             ``TaskDeferred``.
         store: Stores content and returns its CID and size.
