@@ -79,7 +79,7 @@ class JobReports:
             bodies = await load_files(self._store, builder.samples.urls, MAX_SAMPLE_BYTES)
             hints = await asyncio.to_thread(read_hints, bodies)
         task = next(iter(first.items), None)
-        await asyncio.to_thread(builder.inspect, task.spec if task else {}, hints, task=task)
+        await asyncio.to_thread(builder.inspect, task.spec if task else {}, hints)
         return await asyncio.to_thread(builder.build)
 
     async def _read_job(self, job: str) -> JobView:

@@ -121,7 +121,7 @@ class ScheduleCalls:
         if rest and paused is None:
             paused = self.schedule(name).paused_at is not None
         timing = {"cron": cron, "timezone": timezone, "after_downtime": after_downtime, "overlap": overlap}
-        changes = {**timing, "paused": True if rest else paused, "submission": first}
+        changes: dict[str, object] = {**timing, "paused": True if rest else paused, "submission": first}
         changes |= {"output": _to_output(output), "no_output": no_output or None}
         body = encode({field: value for field, value in changes.items() if value is not None})
         view = self._connection.call("POST", _path(name), ScheduleView, body=body)
