@@ -18,7 +18,7 @@ from urllib.parse import quote
 from weakref import WeakValueDictionary
 
 from swarm.api.address import split_key_id
-from swarm.api.connection import UNSUPPORTED_STATUSES, Connection
+from swarm.api.connection import Connection
 from swarm.api.content import ContentReader, Page, measure_result, prefetch, split_results
 from swarm.api.failover import Failover
 from swarm.api.following import WAIT_S, Follower
@@ -29,7 +29,7 @@ from swarm.api.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.api.schedules import ScheduleCalls
 from swarm.api.submissions import build_headers, common_fields, new_job_fields, split_tasks
 from swarm.content import walk
-from swarm.errors import ApiError, MalformedInput
+from swarm.errors import MalformedInput
 from swarm.model import Cid, JobId, Settle, Status, TaskId
 from swarm.wire import (
     MAX_TASKS_PER_SUBMISSION,
@@ -316,8 +316,8 @@ class Client(ScheduleCalls, OpenJobCalls):
 
     def kind_support(
         self, kind: str, *, labels: Iterable[str] = (), version: str | None = None, trusted: bool = False
-    ) -> KindSupport | None:
-        """Count the online workers that could run a kind of task for you. Return None if the root is too old to tell.
+    ) -> KindSupport:
+        """Count the online workers that could run a kind of task for you.
 
         For calls that bring their code, only the workers that accept your code count.
 
@@ -332,12 +332,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             params["version"] = version
         if trusted:
             params["trusted"] = "true"
-        try:
-            return self._connection.call("GET", f"/v1/kinds/{quote(kind, safe='')}", KindSupport, params=params)
-        except ApiError as exc:
-            if exc.status not in UNSUPPORTED_STATUSES:
-                raise
-            return None
+        return self._connection.call("GET", f"/v1/kinds/{quote(kind, safe='')}", KindSupport, params=params)
 
     def status(self) -> dict[str, Any]:
         """Return swarm-wide totals and alerts. Requires an operator key."""

@@ -21,7 +21,7 @@ INPUT_TOO_LARGE: Final = "input_too_large"
 
 
 class Undone(enum.StrEnum):
-    """An effect of a call that lasted in 0.2.0, and that workers now undo."""
+    """An effect of a call that its worker undoes."""
 
     #: It changed the working directory.
     DIRECTORY = "directory"

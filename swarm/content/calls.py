@@ -35,12 +35,6 @@ SENDER_LABEL_PREFIX: Final = "code-from:"
 ISOLATED_LABEL: Final = "code-isolated"
 #: A worker has this label if its calls use the caller's own directory and environment.
 IN_PLACE_LABEL: Final = "sandbox:in-place"
-#: The worker says whether a drop-in's calls have changed the objects that their chunk shares.
-VERDICT_LABEL: Final = "sandbox:verdicts"
-#: A worker with this label loads the persistent IDs in a drop-in's globals, and has ``ordered_sets``.
-REPLACEMENTS_LABEL: Final = "sandbox:replacements"
-#: A worker with this label reads ``Call.parts`` and ``TaskBody.arguments``.
-PARTS_LABEL: Final = "argument-parts"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The key of the return value in a result's record.
@@ -73,18 +67,18 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     location: Location
     #: The version of a task function. Other functions have none.
     version: str | None = None
-    #: The version of Python to use if the worker can. Workers before 0.4.0 always use their own.
+    #: The version of Python to use if the worker can.
     python: PythonVersion | None = None
-    #: No other version will do. The task must also require that version's label, which older workers lack.
+    #: No other version will do. The task must also require that version's label.
     needs_python: bool = False
     #: The value of ``PYTHONHASHSEED``. By default, each process has its own.
     hash_seed: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
     #: The shared files (``swarm.content.file_archive``). The task must also require ``LAYOUT_LABEL``.
     snapshot: ContentRef | None = None
     #: A random value that only successive jobs of one program share. A worker may give this job the sandboxes of those
-    #: before it, with new processes (``swarm.functions.renewal``). Workers before 0.5.0 ignore it.
+    #: before it, with new processes (``swarm.functions.renewal``).
     reuse_key: Annotated[str, msgspec.Meta(max_length=64)] | None = None
-    #: The archive of the bundle's installation (``swarm.content.installed``). Roots before 0.5.0 do not serve it.
+    #: The archive of the bundle's installation (``swarm.content.installed``).
     installed: ContentRef | None = None
 
 
@@ -111,12 +105,9 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_deterministic: bool = False
     #: An exception fails only the attempt. By default, it fails the task.
     retries_errors: bool = False
-    # Workers before 0.3.0 ignore the following fields. A task that depends on one requires ``BINARY_VALUES``.
     #: ``arguments`` is the binary encoding in base64.
     is_base64: bool = False
-    #: The caller and the root accept a result in the binary encoding.
-    accepts_binary: bool = False
-    #: The result may be compared with that of an older worker, so it is binary only if JSON cannot hold it.
+    #: The result may be compared with another worker's, so its sets are sorted, and it is JSON if possible.
     is_compared: bool = False
     keeps_tuples: bool = False
     #: It runs once in each process, before the job's first call there.
@@ -142,7 +133,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     summary: str | None = None
     #: The addresses of the workers that decline this call, because it is a copy of one for which they are too slow.
     avoids: tuple[str, ...] = ()
-    #: The inputs that the root block of ``arguments`` links to. Workers before 0.4.0 download them as one file.
+    #: The inputs that the root block of ``arguments`` links to.
     parts: Annotated[tuple[ArgumentPart, ...], msgspec.Meta(max_length=100)] = ()
 
     @property

@@ -5,8 +5,8 @@ They must therefore stay the same when the code moves. To move a function that i
 ``pin``, and update the module that ``FUNCTIONS`` names.
 
 The format also includes the parameters of these functions, the keys of the settings that ``begin`` gets, and the steps
-of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with tasks and journals of version 0.4.0.
-Tasks that require ``REPLACEMENTS_LABEL`` may also name the functions of ``swarm.content.ordered_sets``.
+of a packed result. ``tests/upgrade/test_stored_drop_ins.py`` compares it with stored tasks and journals.
+Tasks may also name the functions of ``swarm.content.ordered_sets``.
 """
 
 from __future__ import annotations
@@ -17,8 +17,7 @@ from typing import Any, Final, TypeVar
 from swarm.content.locations import Location
 from swarm.errors import ConfigurationError
 
-#: Raise this if a worker of the previous release would misread a task. Workers of 0.4.0 ignore the number, so a task
-#: of a later format must also require a label that they lack.
+#: Raise this if a task or a journal of the current format would be misread.
 FORMAT: Final = 1
 
 #: The function that every task calls.
@@ -45,7 +44,7 @@ ERROR_COPY: Final = "_swarm_copy"
 UNCHANGED: Final = "swarm-shared:unchanged"
 CHANGED: Final = "swarm-shared:changed"
 
-#: The JSON of a ``Clearance`` may follow this, after the pickles of a task's calls. Earlier workers ignore it.
+#: The JSON of a ``Clearance`` may follow this, after the pickles of a task's calls.
 CLEARANCE_PREFIX: Final = b"\nswarm-clearance:"
 _NUMBER_PREFIX: Final = b"\nswarm-format:"
 _Function = TypeVar("_Function", bound=Callable[..., object])
@@ -65,17 +64,14 @@ def split_verdict(results: list[Any]) -> tuple[list[Any], bool | None]:
 
 
 def add_format(calls: bytes) -> bytes:
-    """Append the format's number to the pickle of a task's calls.
-
-    Workers of 0.4.0 accept no further argument, but ``pickle.loads`` ignores whatever follows a pickle.
-    """
+    """Append the format's number to the pickle of a task's calls. ``pickle.loads`` ignores whatever follows that."""
     return b"%b%b%d" % (calls, _NUMBER_PREFIX, FORMAT)
 
 
 def check_format(calls: bytes) -> None:
     """Raise ``ConfigurationError`` if a task has a later format than this release knows."""
     _, prefix, digits = calls.rpartition(_NUMBER_PREFIX)
-    # A task of 0.4.0 has no number. Its arguments may contain the prefix, but its pickle ends with a full stop.
+    # A stored task of 0.4.0 has no number. Its arguments may contain the prefix, but its pickle ends with a full stop.
     number = int(digits) if prefix and digits.isdigit() else 1
     if number > FORMAT:
         raise ConfigurationError(

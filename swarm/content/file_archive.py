@@ -95,7 +95,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     #: Python has seen the file being written, and not being read. Otherwise, an equal change is ambiguous.
     #: For a directory, it means that the call has changed the mode of an existing one.
     is_certain: bool = False
-    #: Whether the call has left outputs on the worker. Version 0.4.0 does not say, nor does a call that only adds.
+    #: Whether the call has left outputs on the worker. None if it only adds, and in stored results of 0.4.0.
     has_unshared: bool | None = None
     basis: Basis = Basis.KNOWN
     #: The mode is not just the default for a new file, which the caller's umask and ACLs decide.

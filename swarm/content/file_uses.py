@@ -72,7 +72,7 @@ def get_use(key: int) -> Use:
 
 #: A call has this key if it has run a command, which may have used the times of its files.
 COMMAND_KEY: Final = build_key(Use.STATUS, b"?")
-#: Up to version 0.6.0, a worker without the supervisor added one of these if a command may have missed a file.
+#: Stored results of 0.6.0 and earlier have one of these if an unsupervised command may have missed a file.
 INCOMPLETE_KEYS: Final = frozenset({build_key(Use.LISTED, b"?"), build_key(Use.READ, b"?")})
 
 

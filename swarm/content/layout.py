@@ -49,8 +49,6 @@ class Layout(msgspec.Struct, frozen=True, kw_only=True):
     #: The targets of ``--read`` and ``--files``. Only the caller uses them.
     read_only: tuple[str, ...] = ()
     writable: tuple[str, ...] = ()
-    #: The caller understands ``Action.UNSHARED`` and ``Entry.has_unshared``, which version 0.4.0 does not.
-    accepts_unshared: bool = False
     #: The caller's disk may ignore letter case or Unicode normalization.
     ignores_spelling: bool = False
     #: The empty directories in the working directory. A C library may ignore that it cannot write to a missing one.

@@ -363,5 +363,5 @@ def index_parts(function: Part, calls: Sequence[Call]) -> tuple[list[Part], list
     ]
     for call, (_, row, _) in zip(calls, rows, strict=True):
         for index in call.copied:
-            row[index] -= len(positions)  # for a worker of 0.4.0, that is the same part
+            row[index] -= len(positions)  # a negative index asks for a copy of the same part
     return list(positions), rows

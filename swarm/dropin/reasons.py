@@ -70,7 +70,7 @@ class Obstacle(NamedTuple):
 
 #: The call runs here, and there is nothing to tell the user.
 SILENT: Final = Obstacle(None)
-#: The attempt's process may have cached what an earlier call has missed, and a worker of 0.4.0 would not say so again.
+#: The attempt's process may have cached what an earlier call has missed.
 TAINTED: Final = Obstacle(None, is_repaired=True)
 
 
@@ -157,9 +157,6 @@ FAILED_PICKLING: Final = Obstacle(
     USED,
     "a value whose pickling crashes, hangs or needs too much memory",
     "To let workers help, create it in the pool's initializer.",
-)
-OLDER_WORKERS: Final = Obstacle(
-    USED, "a set or a NaN that older workers cannot copy exactly", "Ask a worker's owner to upgrade task-swarm."
 )
 UNPICKLABLE_INITIALIZER: Final = Obstacle(
     USED, "an initializer that cannot be pickled ({})", "Let the initializer create such objects itself."
@@ -318,12 +315,6 @@ CHANGED_ARGUMENT: Final = Obstacle(
     "argument",
     "its chunk shares an object that a worker may have changed",
     "To let workers help, give each call its own copy, or pass a chunksize.",
-)
-UNCHECKED_ARGUMENT: Final = Obstacle(
-    "older worker",
-    "it may return an object that its chunk shares, which an older worker cannot check",
-    "Ask the worker's owner to upgrade task-swarm.",
-    is_final=True,
 )
 RETURNED_ARGUMENT: Final = Obstacle(
     "argument",

@@ -208,7 +208,7 @@ class Children:
             TaskDeferred: The resources stayed in use.
         """
         resources = needs.resources or ONE_CORE
-        if not resources.fits_in(self.capacity):  # a root before 0.3.0 does not know that
+        if not resources.fits_in(self.capacity):
             raise TaskFailed(Reason.WORKER_DECLINED, "the function reserves more than this worker has", retryable=True)
         await trio.lowlevel.checkpoint_if_cancelled()
         if not await self._reservations.acquire(resources, MAX_WAIT_S if needs.is_managed else math.inf, needs.rank):

@@ -22,7 +22,6 @@ from swarm.content.cid import LEAF_BYTES, is_raw
 from swarm.content.environment import Kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
-from swarm.content.serialization.nans import normalize_nans
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.families import Family
@@ -130,7 +129,7 @@ class FunctionExecutor:
             raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
         return UrlOutcome(
             url="",
-            records=await tools.store(await _adapt_record(record, call, task)),
+            records=await tools.store(record),
             record_count=1,
             took_s=round(took_s, 6),  # the root charges this time to the job
             attachments=attachments,
@@ -271,13 +270,6 @@ def _withdraw(name: str) -> SourceChanged:
     return SourceChanged(reason, retry_after_s=0.0, site_held=True)
 
 
-async def _adapt_record(record: bytes, call: Call, task: TaskBody) -> bytes:
-    """Normalize a result for a root of 0.3.0, whose spot checks would blame this worker for the bits of a NaN."""
-    if call.is_compared and not task.ignores_nan_bits:
-        return await trio.to_thread.run_sync(normalize_nans, record)
-    return record
-
-
 async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:
     if ref.size_bytes > MAX_STAMPS_BYTES:
         raise TaskFailed(Reason.BAD_SPEC, "the list of the caller's modules is too large")
@@ -316,17 +308,11 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
         function=call.entry,
         parts=tuple(parts),
         files=tuple(files),
-        encoding=_choose_encoding(call),
+        encoding=Encoding.JSON_IF_POSSIBLE if call.is_compared else Encoding.JSON_IF_SMALL,
         keeps_tuples=call.keeps_tuples,
         signature=call.signature,
     )
     return _Prepared(call, request, body)
-
-
-def _choose_encoding(call: Call) -> Encoding:
-    if not call.accepts_binary:
-        return Encoding.JSON
-    return Encoding.JSON_IF_POSSIBLE if call.is_compared else Encoding.JSON_IF_SMALL
 
 
 async def _run_call(

@@ -71,7 +71,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
     parts: tuple[tuple[int, bytes], ...] = ()
     #: The local path of each file among the arguments.
     files: tuple[tuple[InputFile, bytes], ...] = ()
-    encoding: Encoding = Encoding.JSON
+    encoding: Encoding = Encoding.JSON_IF_SMALL
     keeps_tuples: bool = False
     #: The directory for the call's temporary files, if it gets one.
     temporary_path: bytes | None = None

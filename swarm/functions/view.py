@@ -41,7 +41,6 @@ from swarm.content.file_archive import (
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.errors import ConfigurationError
-from swarm.formatting.counts import format_list
 from swarm.functions.evidence import Evidence
 from swarm.functions.file_events import UNOBSERVED, decode_flags
 from swarm.functions.inputs import Arguments
@@ -176,7 +175,7 @@ class View:
         if self._reported_count > _MAX_REPORTED and not self.layout.shared:
             return []
         paths = self._unshared.take_outputs()
-        if paths and self.layout.shared and self.layout.accepts_unshared:
+        if paths and self.layout.shared:
             names = b"\0".join(map(self._encode, paths))
             entry = Entry(os.fsencode(UPPER_LAYER), Action.UNSHARED, len(names))
             with contextlib.suppress(OSError):  # the call has filled the memory, and its changes matter more
@@ -331,9 +330,7 @@ class View:
         returns_file = any(change.entry.action is Action.FILE and change.entry.size_bytes for change in changes)
         has_unshared = self._unshared.has_outputs(self._identify_moved(changes), returns_file=returns_file)
         has_unshared |= self.stray.may_hide_output()
-        if self.layout.accepts_unshared:
-            return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
-        return _withhold_removals(changes) if has_unshared else changes
+        return [change._replace(entry=replace(change.entry, has_unshared=has_unshared)) for change in changes]
 
     def _identify_moved(self, changes: Sequence[Stored]) -> set[tuple[int, int]]:
         """Return the size and time of each removed file."""
@@ -482,14 +479,6 @@ class View:
 
 def _is_replacement(entry: Entry) -> bool:
     return entry.action is Action.FILE and entry.old_digest is not None
-
-
-def _withhold_removals(changes: Sequence[Stored]) -> list[Stored]:
-    """Protect a caller of 0.4.0, which would apply them. It learns of that from the call's output."""
-    if removed := [change.entry.path for change in changes if change.entry.is_removal]:
-        message = format_list("Not deleted, because the call has outputs outside the shared paths:", removed)
-        os.write(2, os.fsencode(f"{message}\n"))
-    return [change for change in changes if not change.entry.is_removal]
 
 
 def _describe_file(old: Stored | None, new: Stored, access: Access) -> Stored | None:

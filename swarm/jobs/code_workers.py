@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.content.calls import CODE_KIND, accepts_sender
-from swarm.errors import ApiError
 from swarm.formatting.counts import list_names
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.terminal import escape_line
@@ -36,18 +35,14 @@ def has_accepting_worker(workers: Iterable[Mapping[str, Any]], sender: str) -> b
 
 
 def may_send_code(client: Client) -> bool:
-    support = client.kind_support(CODE_KIND)
-    return support is not None and support.may_send_code
+    return client.kind_support(CODE_KIND).may_send_code
 
 
 def explain_empty_job(client: Client, job: JobView) -> tuple[str, str] | None:
     """Return the reason and the remedy if an open job without tasks may be waiting for a worker to accept its code."""
     if job.owner == client.account().owner and not may_send_code(client):  # its program would have failed
         return None
-    try:
-        workers = list(client.workers())
-    except ApiError:  # a root of 0.3.0 shows its workers only to operators
-        return None
+    workers = list(client.workers())
     if has_accepting_worker(workers, job.owner):
         return None
     if refusal := describe_refusing_workers(workers, job.owner):

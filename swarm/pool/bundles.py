@@ -23,7 +23,7 @@ from swarm.code.installed import Installed, Provider, describe_provider
 from swarm.code.packing import Project
 from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
 from swarm.content.calls import SentCode
-from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Observation
+from swarm.content.environment import EnvironmentReport, Observation
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting.counts import list_names, number_of
@@ -103,7 +103,7 @@ class Bundle:
     def add_version(self) -> ContentRef:
         """Return a new version with the same code and packages. Its calls get new processes.
 
-        Every release of the worker keeps a process for one version. The environment is not built again.
+        A worker keeps a process for one version. The environment is not built again.
         """
         with self._lock:
             self._renewals += 1
@@ -126,7 +126,7 @@ class Bundle:
         with self._lock, contextlib.suppress(ApiError, OSError):  # the call then keeps its result
             self._function = function
             if report is None:
-                return self._review_without_report(result, used)
+                return self._drop_optional(result, used)
             self._notices.check_report(self._function, report, self.project.dependencies)
             lacking = dict(self._compare(report, used))
             if not lacking:
@@ -153,12 +153,8 @@ class Bundle:
             self._add(providers)
             return self._current.package_names.issuperset(one.name for one in providers)
 
-    def _review_without_report(self, result: Result, used: ContentRef) -> bool:
-        if result.status is Status.COMPLETED:
-            self._notices.add(
-                "A worker is older than 0.4.0, and cannot say what it lacks or which Python it "
-                f"has. This program has {OWN_PYTHON}. To see the workers' versions, run: swarm workers"
-            )
+    def _drop_optional(self, result: Result, used: ContentRef) -> bool:
+        """Return whether optional packages may have failed a call's setup. If so, ``ref`` no longer has them."""
         optional = self._versions[used].package_names - self.project.package_names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False

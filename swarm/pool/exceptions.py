@@ -61,7 +61,7 @@ class ErrorBuilder:
         error = TaskError(self.function, result.task, reason, message, type_name=name or None, traceback=tuple(frames))
         if raised is not None:
             error = self._rebuild(raised, error)
-        if self.is_task and not error.args:  # programs for 0.2.0 read args[0]
+        if self.is_task and not error.args:  # a TaskError always has args[0]
             object.__setattr__(error, "args", (str(error),))
         return error
 
@@ -76,7 +76,7 @@ class ErrorBuilder:
         return error
 
     def _read_message(self, raised: Raised) -> str:
-        if self.is_task:  # programs for 0.2.0 rely on one line that is safe to log
+        if self.is_task:  # a TaskError's message is one line that is safe to log
             return escape_line(mask_message(raised.message, None, os.environ))
         return self._escape(raised.message)
 

@@ -237,7 +237,7 @@ class Pool(Executor):
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or greater than 0")
         function, _, _ = unwrap_call(fn, (), {})
-        if chunksize < 1 and get_definition(function) is None:  # released programs may pass 0 for a task function
+        if chunksize < 1 and get_definition(function) is None:  # it is ignored for a task function
             raise ValueError("chunksize must be >= 1.")
         deadline = None if timeout is None else time.monotonic() + timeout
         submit = partial(run_before, deadline, self.submit, fn)

@@ -54,7 +54,7 @@ class Route:
     plain_attempts: ClassVar[int | None] = None
     #: The failures that break the whole pool.
     fatal_reasons: ClassVar[tuple[Reason, ...]] = ()
-    #: Workers offer the function by kind and version, know only its annotated classes, and may be older than 0.3.0.
+    #: Workers offer the function by kind and version, and know only its annotated classes.
     is_offered: ClassVar[bool] = False
     #: See ``Call``.
     confirms_errors: ClassVar[bool] = False
@@ -196,7 +196,7 @@ class InstalledRoute(Route):
         return (
             f"No worker can run version {definition.version} of {self.name}(), so its calls are waiting.\n"
             f"To see what each worker lacks, run:\n  swarm why {unmet}\n"
-            f"To start one that can, give it this release and source file, and run:\n  {command}"
+            f"To start one that can, give it the same source file, and run:\n  {command}"
         )
 
 

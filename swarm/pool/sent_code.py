@@ -86,9 +86,7 @@ class Router:
         self._job: Final = job
         self._options: Final = options
         self._included: Final = included
-        support = client.kind_support(CODE_KIND)
-        self._is_root_current: Final = support is not None
-        self._may_send: Final = support is not None and support.may_send_code
+        self._may_send: Final = client.kind_support(CODE_KIND).may_send_code
         #: The route of each function, followed by that of the initializer, if any.
         self._routes: Final[dict[int, list[Route] | SwarmError]] = {}
         self._next_checks: Final[dict[int, float]] = {}
@@ -174,7 +172,7 @@ class Router:
     def _count(self, kind: str, version: str | None = None, labels: Sequence[str] = ()) -> int:
         labels = (*self._options.labels, *labels)
         support = self._client.kind_support(kind, labels=labels, version=version, trusted=self._options.trusted_only)
-        return 0 if support is None else support.workers
+        return support.workers
 
     def _choose_python(self, allowed: Sequence[str]) -> tuple[str, tuple[str, ...]]:
         """Return the version to ask for, and its label if that keeps calls from workers that the project excludes."""
@@ -187,7 +185,7 @@ class Router:
         return OWN_PYTHON, ()
 
     def _compare_modules(self, definitions: Sequence[Definition]) -> list[Route]:
-        stamps = list_stamps([definition.location for definition in definitions]) if self._is_root_current else {}
+        stamps = list_stamps([definition.location for definition in definitions])
         return self._add_stamps([InstalledRoute.for_function(definition) for definition in definitions], stamps)
 
     def _add_stamps(self, routes: Sequence[Route], stamps: Stamps) -> list[Route]:

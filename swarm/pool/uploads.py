@@ -37,7 +37,7 @@ class _Part:
 
 
 class ArgumentUploader:
-    """The uploader for one job, on a root of 0.4.0 or later. It is thread-safe."""
+    """The uploader for one job. It is thread-safe."""
 
     def __init__(self, client: Client, job: JobId) -> None:
         self._client: Final = client

@@ -121,7 +121,7 @@ def _list_unfinished(directory: Path) -> set[str]:
         return set()
     marks = retention.open_state_directory(retention.JOURNALS).glob(f"*/*{retention.UNFINISHED}")
     runs = {mark.stem for mark in marks}
-    with contextlib.suppress(FileNotFoundError):  # 0.5.0 kept no list, so any run may need its directories
+    with contextlib.suppress(FileNotFoundError):  # a directory stored by 0.5.0 has no list, so any run may need it
         listed = set(map(retention.identify_run, directory.with_suffix(_RUNS).read_text().split()))
         runs = {run for run in runs if retention.identify_run(run) in listed}
     return runs

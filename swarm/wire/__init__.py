@@ -55,8 +55,6 @@ from swarm.wire.base import (
 )
 from swarm.wire.codec import MAX_RECURSION, check_storable, decode, encode
 from swarm.wire.enrolment import (
-    BINARY_VALUES,
-    BINARY_VALUES_VERSION,
     DhtSettings,
     Enrolled,
     Enrolment,
@@ -127,8 +125,6 @@ from swarm.wire.workers import KindSupport
 
 __all__ = [
     "ACCESS_LOST",
-    "BINARY_VALUES",
-    "BINARY_VALUES_VERSION",
     "DEFAULT_TIER",
     "LAST",
     "LOGIN_LABEL",

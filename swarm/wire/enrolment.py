@@ -26,10 +26,6 @@ from swarm.wire.workers import Resources, Stall, TaskFilter, WorkerName
 
 #: Roots that cannot run functions accept only 64.
 MAX_KINDS: Final = 256
-#: An entry of ``Hello.kinds`` that is not a kind: the worker reads and writes the binary encoding of a call's values.
-#: Every root accepts it there, and a task can require it in ``Requires.versions``.
-BINARY_VALUES: Final = "binary-values"
-BINARY_VALUES_VERSION: Final = "1"
 
 
 class PeerSettings(Response, frozen=True):
@@ -125,7 +121,8 @@ class Hello(Request, frozen=True):
     @property
     def task_kinds(self) -> dict[str, str]:
         """The executor's version for each kind of task that the worker runs."""
-        return {kind: version for kind, version in self.kinds.items() if kind != BINARY_VALUES}
+        # The descriptions of workers that were stored before 0.8.0 have this entry, which is not a kind.
+        return {kind: version for kind, version in self.kinds.items() if kind != "binary-values"}
 
 
 class Enrolment(Request, frozen=True):

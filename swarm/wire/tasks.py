@@ -212,13 +212,11 @@ class TaskBody(Response, frozen=True):
     code_sender: str | None = None
     #: The request may change the site's language, so it gets no cookie jar unless a login needs one.
     is_isolated: bool = False
-    #: The call may be spot-checked, and the root ignores the bits of NaNs. An older root compares them.
-    ignores_nan_bits: bool = False
     #: The small blocks of a call's uploaded arguments, by CID. The worker downloads the others.
     arguments: dict[str, bytes] = {}
     #: The requester of a call without code, which the worker shows to its owner.
     requester: str | None = None
-    #: The reward of a call. An older root omits it.
+    #: The reward of a call.
     reward_wei: WeiText | None = None
     #: The job's share of this worker's cores. Its further calls must wait, even while other cores are idle.
     job_cores: int | None = None

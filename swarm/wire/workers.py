@@ -102,8 +102,6 @@ class KindSupport(Response, frozen=True):
     """The number of online workers that could run a kind of task for a requester."""
 
     workers: int
-    #: The number of them that must be upgraded before they can exchange a call's values in the binary encoding.
-    outdated: int
     #: The operator allows this requester to send code, whichever kind was asked about.
     may_send_code: bool = False
     #: The root accepts ``templates`` in this kind's spec, and withholds it from workers that do not know it.
@@ -112,12 +110,8 @@ class KindSupport(Response, frozen=True):
     cores: tuple[int, ...] = ()
     #: Each of the workers as ``ADDRESS/INSTANCE``, if the kind is that of sent code and you may send that.
     instances: tuple[str, ...] = ()
-    #: The root accepts several small inputs in one request, and arguments that consist of other inputs.
-    accepts_parts: bool = False
     #: The addresses of all trusted workers, online or not, if you ask for trusted ones and may send code.
     trusted_addresses: tuple[str, ...] | None = None
-    #: The root lets workers download the packages that a call sends as they are installed.
-    serves_installed: bool = False
 
 
 DUPLICATE_IDENTITY: Final = Stall(

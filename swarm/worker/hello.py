@@ -7,13 +7,12 @@ import socket
 import msgspec
 
 import swarm
-from swarm.content.calls import KIND_PREFIX, PARTS_LABEL, SENDER_LABEL_PREFIX
+from swarm.content.calls import SENDER_LABEL_PREFIX
 from swarm.content.manifest import RENDER_LABEL
 from swarm.executors.families import get_family
 from swarm.executors.registry import Executors
 from swarm.protocol.identity import Identity
-from swarm.wire import BINARY_VALUES, BINARY_VALUES_VERSION, LOGIN_LABEL, MAX_LABELS, REQUESTS_LABEL, Hello
-from swarm.wire.enrolment import MAX_KINDS
+from swarm.wire import LOGIN_LABEL, MAX_LABELS, REQUESTS_LABEL, Hello
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
 from swarm.wire.workers import to_line
 from swarm.worker.leasing.concurrency import resolve_concurrency
@@ -22,12 +21,9 @@ from swarm.worker.settings import WorkerSettings
 
 def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors) -> Hello:
     """Build the description of the worker's capabilities."""
-    kinds = dict(executors.kinds())
-    if len(kinds) < MAX_KINDS:
-        kinds[BINARY_VALUES] = BINARY_VALUES_VERSION
     return Hello(
         version=swarm.__version__,
-        kinds=kinds,
+        kinds=dict(executors.kinds()),
         slots=settings.fixed_slots or resolve_concurrency(settings, executors).requests,
         labels=(
             *(SENDER_LABEL_PREFIX + name for name in settings.code_senders),
@@ -36,7 +32,6 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
             *(() if settings.allow_private or settings.allow_unresolved else (PUBLIC_ONLY_LABEL,)),
             *(_list_crawler_labels() if settings.crawl else ()),
             *(label for kind in executors for label in get_family(executors.get(kind)).labels),
-            *((PARTS_LABEL,) if any(kind.startswith(KIND_PREFIX) for kind in kinds) else ()),
         )[:MAX_LABELS],
         region=settings.region,
         peer_id=identity.peer_id,

@@ -206,7 +206,7 @@ def test_workers_that_meet_requires_python_come_first_while_there_are_any(lab, t
     monkeypatch.syspath_prepend(tmp_path)
     function = importlib.import_module("particular").f
     options = ("--accept-code-from", "carol", "--label", "mixed")
-    crowding = [f"--label=filler{number}" for number in range(14)]  # like a worker of 0.3.0, it names no version
+    crowding = [f"--label=filler{number}" for number in range(14)]  # these leave no room for the labels of its Pythons
     other = lab.start_worker("unlabelled", *options, *crowding, *(f"--accept-code-from=r{n}" for n in range(8)))
     matching = lab.start_worker("matching", *options)
     client = lab.connect("carol")

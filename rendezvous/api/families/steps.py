@@ -7,8 +7,6 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-import attrs
-
 from rendezvous.api.families.base import Family, Review, Services, StoredForm
 from rendezvous.api.families.call import CallFamily
 from rendezvous.api.families.plugin import PluginFamily
@@ -19,7 +17,6 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.families import CALL, PAGE, PLUGIN, FamilyRules, choose_rules
 from rendezvous.store.received import NOTHING_RECEIVED, Received
-from swarm.content.calls import PARTS_LABEL
 from swarm.errors import LedgerUnavailable
 from swarm.model import JobId, Refusal
 from swarm.process.lazy import lazy_instance
@@ -60,8 +57,6 @@ async def prepare_grants(granted: Sequence[Granted], facts: WorkerFacts, service
     for grant in granted:
         groups[choose_rules(grant.task.kind, grant.task.urls)].append(grant)
     versions = {grant.task.id: facts.versions.get(grant.task.kind) for grant in granted}
-    if CALL in groups and PARTS_LABEL not in facts.labels:
-        services = attrs.evolve(services, inputs=None)
     prepared = {}
     for rules, group in groups.items():
         for grant in await _FAMILIES[rules].prepare_grants(group, versions, services):

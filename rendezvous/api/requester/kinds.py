@@ -8,7 +8,7 @@ from rendezvous.api.http.request import Call, Query
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
 from swarm.content.calls import CODE_KIND
-from swarm.wire import BINARY_VALUES, MAX_REQUIRED_LABELS, KindSupport, Requires
+from swarm.wire import MAX_REQUIRED_LABELS, KindSupport, Requires
 from swarm.wire.workers import ONE_CORE
 
 QUERIES: Final = (
@@ -36,7 +36,6 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
         await sync_trusted_workers(server)
     senders = await server.ledger.read(lambda reader: reader.list_code_senders(), brief=True)
     workers = server.fleet.list_eligible(kind, requires, owner=owner)
-    outdated = [worker for worker in workers if BINARY_VALUES not in worker.facts.versions]
     cores = [(worker.facts.resources or ONE_CORE).cores for worker in workers]
     named = workers if kind == CODE_KIND and owner in senders else []
     trusted = None
@@ -44,12 +43,9 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
         trusted = tuple(sorted(await server.ledger.read(lambda reader: reader.trusted_addresses(), brief=True)))
     return KindSupport(
         workers=len(workers),
-        outdated=len(outdated),
         may_send_code=owner in senders,
         has_templates=kind == "crawl-page",
         cores=tuple(sorted(cores, reverse=True)),
         instances=tuple(f"{worker.ref.address}/{worker.ref.instance}" for worker in named),
-        accepts_parts=True,
-        serves_installed=True,
         trusted_addresses=trusted,
     )

@@ -290,8 +290,6 @@ def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
         task = replace(task, code_sender=row.owner)
     elif is_call(task.kind, has_urls=bool(task.urls)):
         task = replace(task, requester=row.owner)
-    if task.spec.get("is_compared"):
-        task = replace(task, ignores_nan_bits=True)
     return attach_secrets(tx, row, task)
 
 

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path, PurePath
-from typing import Any, Final
+from typing import Any
 
 import attrs
 import orjson
@@ -23,16 +24,12 @@ from swarm.content.calls import MAX_INLINE_BYTES, RESULT_KEY
 from swarm.content.serialization.decoder import Decoder, OpenFile, translate_errors
 from swarm.content.serialization.encoder import Encoder
 from swarm.content.serialization.layout import ARGUMENTS_TAG, MARKER, RESULT_TAG
-from swarm.errors import MalformedInput, UnsupportedValue
-
-_UPGRADE_HINT: Final = "the root or the caller is too old for this value; upgrade it"
+from swarm.errors import MalformedInput
 
 
 class Encoding(enum.Enum):
-    """The encodings that the receiver accepts."""
+    """The rule for choosing between JSON and the binary encoding."""
 
-    #: Only the JSON encoding, which all releases read.
-    JSON = enum.auto()
     #: Binary if JSON cannot hold the value.
     JSON_IF_POSSIBLE = enum.auto()
     #: Binary also if the JSON would exceed ``MAX_INLINE_BYTES``.
@@ -142,32 +139,20 @@ class Codec:
 
     def _encode(self, values: _Values, size_name: str, encoding: Encoding) -> Encoded:
         max_bytes = MAX_INLINE_BYTES if encoding is Encoding.JSON_IF_SMALL else MAX_VALUE_BYTES
-        try:
+        with contextlib.suppress(Rejection):
             return self._encode_json(values, max_bytes)
-        except Rejection as rejection:
-            json_rejection = rejection.with_traceback(None)  # release the partial conversion
         try:
-            encoded = self._encode_binary(values)
+            return self._encode_binary(values)
         except Rejection as rejection:
             raise rejection.to_error(size_name if isinstance(rejection, TooLarge) else "") from None
-        if encoding is Encoding.JSON:
-            error = json_rejection.to_error(size_name if isinstance(json_rejection, TooLarge) else "")
-            raise UnsupportedValue(str(error), hint=f"{_UPGRADE_HINT}, or {error.hint}")
-        return encoded
 
     def _encode_json(self, values: _Values, max_bytes: int) -> Encoded:
         inputs: list[InputFile] = []
         is_result = values.keywords is None
         converter = JsonConverter(None if is_result else inputs, max_bytes=max_bytes, keeps_tuples=self.keeps_tuples)
-        converted = []
-        try:
-            for value in values.values:
-                converted.append(converter.convert(value))
-            for keyword in values.keywords or ():
-                converter.convert(keyword)
-        except Rejection as rejection:
-            rejection.steps.append(values.name(min(len(converted), len(values.values) - 1)))
-            raise
+        converted = [converter.convert(value) for value in values.values]
+        for keyword in values.keywords or ():
+            converter.convert(keyword)
         if values.keywords is None:
             data = orjson.dumps({RESULT_KEY: converted[0]}, option=orjson.OPT_APPEND_NEWLINE)
             size_bytes = len(data) - 1

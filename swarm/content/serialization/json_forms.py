@@ -14,7 +14,7 @@ from swarm.content.call_values import convert_bytes, convert_integer, escape_dic
 from swarm.content.serialization.layout import split_pairs
 
 #: The nodes that the JSON encoding can hold too.
-RELEASED_TAGS: Final = frozenset({"list", "dict", "bytes", "int"})
+JSON_TAGS: Final = frozenset({"list", "dict", "bytes", "int"})
 _SEQUENCE_TAGS: Final = frozenset({"list", "tuple", "set", "frozenset"})
 #: These are shown as their first part.
 _WRAPPER_TAGS: Final = frozenset(

@@ -1,7 +1,7 @@
 """The replacement of each NaN in a record's arrays with one bit pattern, for spot checks.
 
-Honest workers may differ in these bits: 0/0 has its sign set on x86, but not on ARM. The normalized record is the one
-that a worker of 0.3.0 sends. A root need not have NumPy, so many floats are processed at once as one large integer.
+Honest workers may differ in these bits: 0/0 has its sign set on x86, but not on ARM. A root need not have NumPy, so
+many floats are processed at once as one large integer.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ import msgspec
 import orjson
 
 from swarm.content.calls import RESULT_KEY
-from swarm.content.serialization.json_forms import RELEASED_TAGS, convert_node, convert_scalars
+from swarm.content.serialization.json_forms import JSON_TAGS, convert_node, convert_scalars
 from swarm.content.serialization.layout import MARKER, READ_ERRORS, RESULT_TAG, read_record, split_pairs, split_record
 from swarm.errors import MalformedInput
 
@@ -39,8 +39,8 @@ def is_well_formed(record: bytes) -> bool:
 def digest_record(record: bytes) -> str:
     """Return a digest of a binary result that ignores the order of sets and dictionaries.
 
-    If JSON can hold the value, this is the digest of its JSON record with sorted keys, so that the results of old and
-    new workers can be compared. A malformed record equals only its copies.
+    If JSON can hold the value, this is the digest of its JSON record with sorted keys, so that results in both
+    encodings can be compared. A malformed record equals only its copies.
     """
     try:
         head, buffers = split_record(record)
@@ -67,19 +67,19 @@ def to_json_record(record: bytes) -> dict[str, Any]:
 
 
 def _canonicalize(tag: str, items: list[Any], buffer: memoryview, *, uses_base64: bool) -> object:
-    """Return a node's released JSON form if it has one, and otherwise its hash."""
+    """Return a node's form in the JSON encoding if it has one, and otherwise its hash."""
     items = convert_scalars(items, _mark)
     if tag == "dict" and not set(map(type, items[: len(items) // 2])) <= {str}:
         items = sorted(map(_hash, split_pairs(items)))
     elif tag in ("set", "frozenset"):
         items = sorted(map(_hash, items))
-    elif tag in RELEASED_TAGS and (uses_base64 or not buffer):
+    elif tag in JSON_TAGS and (uses_base64 or not buffer):
         return convert_node(tag, items, buffer)
     return _mark(_hash([tag, items, hashlib.sha256(buffer).hexdigest()]))
 
 
 def _mark(text: str) -> object:
-    """Return a form that no released value has."""
+    """Return a form that no value has in the JSON encoding."""
     return {"$dict": text}
 
 

@@ -227,7 +227,7 @@ class Pickler(_Base):  # type: ignore[misc]
 
 
 class DescribingPickler(Pickler):
-    """A pickler for fingerprints. It does not repeat a class's ``__slots__``, so those of version 0.4.0 still match."""
+    """A pickler for fingerprints. It does not repeat a class's ``__slots__``, so that stored ones of 0.4.0 match."""
 
     _adds_slots = False
 

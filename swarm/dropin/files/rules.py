@@ -77,7 +77,6 @@ def build_layout(files: Collection[str], read: Collection[str] = (), *, lists_em
         shared=tuple(shared),
         read_only=tuple(map(os.path.realpath, read)),
         writable=tuple(map(os.path.realpath, files)),
-        accepts_unshared=True,
         links=links,
     )
     for path in layout.list_paths():

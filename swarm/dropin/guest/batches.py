@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from swarm.dropin.encoding.pickling import MAIN, Pickler, is_definition
 
-#: The global with the names of those that the source of the calls changes. Workers of 0.4.0 ignore it.
+#: The global with the names of those that the source of the calls changes.
 CHANGED_GLOBALS: Final = "__swarm_changed__"
 #: Comparing any other global that is larger would take longer than a short batch does.
 _MAX_BYTES: Final = 100_000

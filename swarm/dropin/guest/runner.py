@@ -358,7 +358,7 @@ def begin(settings: Mapping[str, Any]) -> None:
 
 
 def change_variables_in_place(changes: Mapping[str, str | None]) -> None:
-    """Apply ``VariableChanges.in_place``. Only the hosts of ``--on`` get this step, and they have this release."""
+    """Apply ``VariableChanges.in_place``. Only the hosts of ``--on`` get this step."""
     is_in_place = get_in_place() is not None
     for name, value in changes.items():
         if value is None and (is_in_place or name not in MACHINE_VARIABLES):  # an added host has inherited it too

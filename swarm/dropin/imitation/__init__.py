@@ -5,7 +5,7 @@ resumed run cannot compare it, because Python has no list of that state. This pa
 source code, watches the variables of libraries, and repeats the changes on workers or keeps the calls here.
 
 No such search can be complete, and each further rule makes the others harder to predict. These checks remain because
-released programs rely on them. A difference outside the contract in the drop-ins' reference gets no new rule, and
+the docs promise them. A difference outside the contract in the drop-ins' reference gets no new rule, and
 ``tests/project/test_frozen.py`` fails if this package grows.
 
 - ``workers``, ``libraries`` and ``definitions``: the steps that workers get, and the reasons to keep calls here.

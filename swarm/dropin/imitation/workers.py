@@ -70,7 +70,7 @@ class Imitation:
         self._changed: Final[set[str]] = set()
 
     def pickle_start(self) -> bytes:
-        """Return the step that tells a worker whose rules to follow. One of 0.4.0 ignores it."""
+        """Return the step that tells a worker whose rules to follow."""
         keeps_globals = self._pool.processes.is_loky and self._initializer is not None
         method = "spawn" if keeps_globals else self._pool.processes.start_method
         return pickle_alone(set_global, (RUNNER.module, "start_method", method))

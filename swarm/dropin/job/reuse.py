@@ -58,7 +58,7 @@ class Succession:
             with contextlib.suppress(SwarmError):  # the process that held it has ended
                 client.close()
 
-    def count_workers(self, client: Client, labels: Sequence[str], *, trusted: bool) -> KindSupport | None:
+    def count_workers(self, client: Client, labels: Sequence[str], *, trusted: bool) -> KindSupport:
         """Count the workers that accept this program's code. A recent count is reused, unless it has found none."""
         key = (tuple(labels), trusted)
         started_at = time.monotonic()
@@ -66,7 +66,7 @@ class Succession:
             return self._counts[key][1]
         support = client.kind_support(CODE_KIND, labels=labels, trusted=trusted)
         self.round_trip_s = min(self.round_trip_s, time.monotonic() - started_at)
-        if support is not None and support.workers and client is self._client:
+        if support.workers and client is self._client:
             self._counts[key] = started_at, support
         return support
 

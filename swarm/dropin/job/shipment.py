@@ -10,11 +10,10 @@ import msgspec
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
-from swarm.content.calls import VERDICT_LABEL
 from swarm.content.dropin_format import CLEARANCE_PREFIX, add_format
-from swarm.dropin.calls import Call, SharedChunk, index_parts
+from swarm.dropin.calls import Call, index_parts
 from swarm.dropin.pickles.parts import Part
-from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
+from swarm.dropin.receiving.routes import PickledRoute, SentPickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.functions.definitions import Definition
 from swarm.pool.calls import Draft
@@ -55,10 +54,8 @@ def draft_group(
     route = shipment.route.refresh()
     data = pickle.dumps(rows or [(0, [], pickle.dumps(((), {})))])
     if calls and (shared := calls[0].shared):
-        # A worker of 0.5.0 ignores this. It cannot check the objects, so it must not stop early.
         needs_verdict = limit_s is not None or calls[-1].offset + 1 < shared.size
-        if _asks_for_verdict(shared, route):
-            data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
+        data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
         limit_s = None
     if calls and route.gaps is not None:
         data += CLEARANCE_PREFIX + msgspec.json.encode(route.gaps.clearance)
@@ -83,14 +80,6 @@ def _describe_files(shipment: Shipment, calls: Sequence[Call]) -> dict[str, obje
     if isinstance(shipment.route, SentPickledRoute) and shipment.route.layout.offered:
         return {"submitted_ns": max((call.submitted_ns for call in calls), default=0), "umask": shipment.umask}
     return {"updates": shipment.updates} if shipment.updates else {}
-
-
-def _asks_for_verdict(shared: SharedChunk, route: PickledRoute) -> bool:
-    """Return False if an earlier worker could take a paid or checked task.
-
-    Its answer would differ from the others', so an honest worker could be outvoted, or paid for a useless result.
-    """
-    return not shared.is_metered or isinstance(route, LocalPickledRoute) or VERDICT_LABEL in route.labels
 
 
 def summarize_calls(calls: Sequence[Call]) -> str:

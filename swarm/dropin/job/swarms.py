@@ -19,7 +19,7 @@ import attrs
 from swarm.api.results import Result
 from swarm.code.copying import Copying, choose_copying
 from swarm.code.packing import Project, collect_project
-from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, REPLACEMENTS_LABEL, VERDICT_LABEL, LocalCall, SentCode
+from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.content.layout import LAYOUT_LABEL
@@ -45,7 +45,7 @@ from swarm.dropin.reasons import NeedsThisMachine
 from swarm.dropin.receiving.gaps import Gaps
 from swarm.dropin.receiving.output import OutputRelay
 from swarm.dropin.receiving.routes import LocalPickledRoute, PickledRoute, SentPickledRoute
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ConfigurationError
 from swarm.formatting import shell
 from swarm.formatting.counts import list_names
 from swarm.formatting.secrets import is_secret_variable
@@ -68,11 +68,11 @@ from swarm.wire.workers import KindSupport
 if TYPE_CHECKING:
     from swarm.client import Client
 
-#: The full names of the two classes are in the fingerprints of calls, which must not change between releases.
-_RELEASED_MODULE: Final = "swarm.dropin.places"
+#: The full names of the two classes are in the fingerprints of calls, which stored journals have.
+_FINGERPRINT_MODULE: Final = "swarm.dropin.places"
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
-#: A task may require labels for Python, the layout, the processor, isolation and replacements.
-_OWN_LABELS: Final = 5
+#: A task may require labels for Python, the layout, the processor and isolation.
+_OWN_LABELS: Final = 4
 #: The list of all workers costs the root more than their count.
 _LISTING_INTERVAL_S: Final = 5.0
 _ENCODING_HINT: Final = "Pass encoding=... to it, or set PYTHONUTF8=1."
@@ -103,7 +103,7 @@ class OtherMachines(SharedSwarm):
         has_state: Later calls may need what earlier ones have left in their processes.
     """
 
-    __module__ = _RELEASED_MODULE
+    __module__ = _FINGERPRINT_MODULE
     is_fork = False
     is_in_place = False
     result_keys: tuple[str, ...] = ()
@@ -241,26 +241,8 @@ class OtherMachines(SharedSwarm):
         support = self._count_suitable(run)
         if not support.workers:
             support = self._wait_for_workers(run)
-        self._require_verdicts(run, support)
         self._record_workers(support, functools.partial(self._succession.count_workers, run.client))
         return self.size
-
-    def _require_verdicts(self, run: Run, support: KindSupport) -> None:
-        """Keep a paid or checked job among workers that give verdicts, if all do. See ``_asks_for_verdict``."""
-        options = self.job_options
-        if not (options.reward_wei or options.is_spot_checked):
-            return
-        has_room = len(options.labels) + _OWN_LABELS < MAX_REQUIRED_LABELS
-        if has_room and self._count_suitable(run, VERDICT_LABEL).workers >= support.workers:
-            self._labels = (*self._labels, VERDICT_LABEL)
-
-    def require_replacements(self, run: Run) -> None:
-        """Keep later tasks from the workers of earlier releases, or raise ``NeedsThisMachine`` if there is no other."""
-        if REPLACEMENTS_LABEL in self._labels:
-            return
-        if self._count_suitable(run).workers and not self._count_suitable(run, REPLACEMENTS_LABEL).workers:
-            raise NeedsThisMachine(reasons.OLDER_WORKERS)
-        self._labels = (*self._labels, REPLACEMENTS_LABEL)
 
     def _wait_for_workers(self, run: Run) -> KindSupport:
         labels = self.job_options.labels
@@ -286,8 +268,8 @@ class OtherMachines(SharedSwarm):
         support = self._count(run, (*labels, _PYTHON_LABEL), trusted=is_trusted)
         if not support.workers:
             raise UnsuitableWorkers(
-                f"no worker that accepts your code has Python {OWN_PYTHON} and task-swarm 0.4.0 or later",
-                hint=f"a worker's owner can upgrade it, run 'uv python install {OWN_PYTHON}', and restart it\n"
+                f"no worker that accepts your code has Python {OWN_PYTHON}",
+                hint=f"a worker's owner can run 'uv python install {OWN_PYTHON}', and restart it\n"
                 "or run this program with a version of Python that the workers have",
             )
         if self.layout.shared and not (support := self._count_suitable(run)).workers:
@@ -303,7 +285,7 @@ class OtherMachines(SharedSwarm):
         labels = (*self.job_options.labels, *self._labels)
         count = functools.partial(run.client.kind_support, CODE_KIND, trusted=self.job_options.trusted_only)
         support = count(labels=labels)
-        if support is not None and support.workers:
+        if support.workers:
             self.lacks_python = False
             self._record_workers(support, count)
         elif self.gaps is not None:
@@ -311,15 +293,13 @@ class OtherMachines(SharedSwarm):
             others = count(labels=wider)
             # A worker that drops the label between two counts seems not to be isolated, so count those again.
             isolated = others if self.are_isolated else count(labels=[*wider, ISOLATED_LABEL])
-            self.lacks_python = others is not None and isolated is not None and 0 < others.workers == isolated.workers
+            self.lacks_python = 0 < others.workers == isolated.workers
 
-    def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport | None]) -> None:
+    def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport]) -> None:
         if self.stragglers is not None or self.gaps is not None:
             labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
-            if isolated := count(labels=labels, trusted=self.job_options.trusted_only):
-                self._record_isolation(support, isolated)
-        cores = support.cores or (count_cores(),) * support.workers  # an older root does not say
-        self.size = self.max_running or max(1, sum(min(count, self._limit or count) for count in cores))
+            self._record_isolation(support, count(labels=labels, trusted=self.job_options.trusted_only))
+        self.size = self.max_running or max(1, sum(min(cores, self._limit or cores) for cores in support.cores))
         self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
 
     def _record_isolation(self, support: KindSupport, isolated: KindSupport) -> None:
@@ -420,16 +400,10 @@ class OtherMachines(SharedSwarm):
         machine = describe_machine()
         if machine is None or not (project.installed or project.list_compiled()):
             return project
-        support = self._count_suitable(run, machine.label)
-        if project.installed and not support.serves_installed:
-            raise UnsuitableWorkers(
-                f"the root is too old to pass on installed files ({_name_compiled(project)})",
-                hint="ask its operator to upgrade it to 0.5.0 or later",
-            )
-        if not support.workers:
+        if not self._count_suitable(run, machine.label).workers:
             raise UnsuitableWorkers(
                 f"no worker can run this machine's compiled files ({_name_compiled(project)})",
-                hint=f"that needs Linux on {machine.processor}, a sandbox, and task-swarm 0.5.0 or later",
+                hint=f"that needs Linux on {machine.processor}, and a sandbox",
             )
         return send_installed(project, run.client, run.job, NOTICES.disclose)
 
@@ -450,7 +424,7 @@ class OtherMachines(SharedSwarm):
     def _count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
         support = self._succession.count_workers(run.client, labels, trusted=trusted)
         self.round_trip_s = self._succession.round_trip_s
-        if support is None or not support.may_send_code:
+        if not support.may_send_code:
             owner = shell.quote(run.client.account().owner)
             hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
             raise ConfigurationError("the operator has not allowed you to send code", hint=hint)
@@ -460,7 +434,7 @@ class OtherMachines(SharedSwarm):
 class ThisMachine(LocalSwarm):
     """The local swarm. Its processes are forks of the program, or else new interpreters that get its globals."""
 
-    __module__ = _RELEASED_MODULE
+    __module__ = _FINGERPRINT_MODULE
     may_pickle = True
     round_trip_s = 0.0
     is_drop_in = True
@@ -537,9 +511,8 @@ class ThisMachine(LocalSwarm):
 
 
 def _name_refusing_workers(run: Run) -> None:
-    with contextlib.suppress(ApiError):  # a root of 0.3.0 shows its workers only to operators
-        if refusal := describe_refusing_workers(run.client.workers(), run.client.account().owner):
-            NOTICES.add(f"{refusal}.\n{ACCEPT_HINT.capitalize()}.")
+    if refusal := describe_refusing_workers(run.client.workers(), run.client.account().owner):
+        NOTICES.add(f"{refusal}.\n{ACCEPT_HINT.capitalize()}.")
 
 
 def _has_module(project: Project, name: str) -> bool:

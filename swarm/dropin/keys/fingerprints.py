@@ -23,7 +23,7 @@ from swarm.functions.source import ARGUMENT_READERS
 
 #: With these, code can reach modules that no import statement names.
 _MODULE_LOOKUPS: Final = frozenset({"import_module", "__import__", "modules"})
-#: The keys of 0.4.0 have these. ``swarm.dropin.imitation.settings`` compares the others.
+#: The keys in stored journals have these. ``swarm.dropin.imitation.settings`` compares the others.
 _SETTINGS: Final = {
     "zone": "the time zone",
     "decimal": "the context of decimal",

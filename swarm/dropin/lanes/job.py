@@ -72,8 +72,7 @@ class JobLane(Lane):
     """A job's workers."""
 
     def __init__(self, swarm: OtherMachines | ThisMachine, dispatcher: Dispatcher, pool: PoolSettings) -> None:
-        #: A withheld variable that each function has looked for. A worker of 0.4.0 reports that only once, so none of
-        #: the function's later results counts.
+        #: A withheld variable that each function has looked for. None of the function's later results counts.
         self._missed: Final[dict[str, str]] = {}
         #: The least time that a task has taken beside its calls, and the time of the first result.
         self._round_trip_s = math.inf
@@ -424,20 +423,10 @@ class JobLane(Lane):
         shared.record(bool(outcomes.is_unchanged))
         start = group.calls[0].offset
         count = outcomes.count
-        can_repeat = self._swarm.gaps is not None and self._swarm.gaps.can_repeat(outcomes.result)
         if not all(map(outcomes.has_value, range(count))):
-            if can_repeat:
+            if self._swarm.gaps is not None and self._swarm.gaps.can_repeat(outcomes.result):
                 return False  # to confirm the exception, the own lane needs the earlier calls too
             count = shared.size - start  # the exception ends the chunk
-        if outcomes.is_unchanged is None and outcomes.has_objects(outcomes.count - 1):
-            if self._swarm.gaps is not None:
-                self._router.keep_call(group.name, reasons.UNCHECKED_ARGUMENT)
-            if can_repeat:
-                return False
-            self._router.add_caveat(
-                f"if {group.name}() returns an object that its chunk shares, an older worker omits later changes.",
-                reasons.UNCHECKED_ARGUMENT.remedy,
-            )
         if shared.accept(start, count, outcomes.is_unchanged):
             return True
         if shared.is_metered and outcomes.is_unchanged is not False:  # no change is known, and the task has been paid

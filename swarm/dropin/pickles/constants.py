@@ -97,5 +97,5 @@ def _load(name: str, data: bytes) -> object:
     return copy
 
 
-#: Workers of earlier releases lack this module, so the function is sent with its code.
+#: The function is sent with its code, so that stored tasks do not name this module.
 _LOAD: Final = FunctionType(_load.__code__, {"__name__": "builtins"})

@@ -38,13 +38,8 @@ class _Replacement:
 
 
 class StepPickler(BulkPickler):
-    """A pickler of a layer's steps.
+    """A pickler of a layer's steps."""
 
-    Attributes:
-        has_replacements: Only workers with ``REPLACEMENTS_LABEL`` can load its pickles.
-    """
-
-    has_replacements = False
     _is_global = False
 
     def dump(self, step: Any) -> None:
@@ -74,7 +69,6 @@ class InheritedPickler(StepPickler):
                 self._ordinary_sets[id(value)] = value
                 return None
             self._replacements[id(value)] = _Replacement(value, reduction)
-            self.has_replacements = True
         return (self._replacements[id(value)],)
 
     def reducer_override(self, value: Any) -> Any:
@@ -86,9 +80,7 @@ class InheritedPickler(StepPickler):
             return reduced
         if not issubclass(kind, (set, frozenset)) or kind in self.dispatch_table:
             return self._constants.reduce(value) or NotImplemented
-        if reduced := _reduce_set(value):
-            self.has_replacements = True
-        return reduced or NotImplemented
+        return _reduce_set(value) or NotImplemented
 
     def reduce_literal(self, literal: frozenset[object]) -> object:
         """Prefer a plain set with the same order, because the sets that some code builds from it inherit its layout."""
@@ -108,7 +100,7 @@ class LokyPickler(StepPickler):
     def __init__(self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None) -> None:
         self._imported: Final = InheritedPickler(known, inspect)
         self._file: Final = Reduced(io.BytesIO, ())
-        # Workers of earlier releases have no such class.
+        # The pickle builds the class, so that stored tasks need no further name of this package.
         kind = Reduced(type, ("Unpickler", (pickle.Unpickler,), {"persistent_load": operator.itemgetter(0)}))
         self._unpickler: Final = Reduced(operator.call, (kind, self._file))
         super().__init__(known, inspect)
@@ -119,7 +111,6 @@ class LokyPickler(StepPickler):
             super().dump(step)
             return
         data = self._imported.dumps(step)
-        self.has_replacements = self._imported.has_replacements
         super().dump((id, (self._unpickler,)))  # this adds it and its file to the memo
         self.fast = True  # the memo must not keep the data
         super().dump((io.BytesIO.__init__, (self._file, data)))

@@ -167,17 +167,13 @@ class Snapshot:
 
     def dump(
         self, keys: list[Global], known: Collection[str], class_ids: Mapping[int, str], prefix: bytes, suffix: bytes
-    ) -> tuple[bytes, bool]:
-        """Return the steps that assign some globals, between others, and ``StepPickler.has_replacements``.
-
-        One branch does this for all layers of a state.
-        """
+    ) -> bytes:
+        """Return the steps that assign some globals, between others. One branch does this for all layers of a state."""
         _class_ids.update(class_ids)
         self._known.update((name, self.namespaces[MAIN].get(name)) for name in known)
         sys.setrecursionlimit(2 * self._recursion_limit)  # a replaced set adds levels to the first, ordinary pickle
         self._pickler = self._pickler or self.create_pickler(self._known, _adopt_id)
-        data = self._pickler.dumps_all([(set_global, (*key, self.get_value(key))) for key in keys], prefix, suffix)
-        return data, self._pickler.has_replacements
+        return self._pickler.dumps_all([(set_global, (*key, self.get_value(key))) for key in keys], prefix, suffix)
 
     def _read_harmless(self, key: Global, form: Form, class_ids: Mapping[int, str]) -> Reading | None:
         if is_harmless(self.get_value(key), self.list_known(key), check_portable):

@@ -107,7 +107,6 @@ class State:
         words: Its words, in capitals, including those in strings.
         fingerprints: The digest of each value that they use, by its description.
         sharing: The objects that those values have in common.
-        has_replacements: See ``StepPickler``.
         generators: The globals among those that generate random numbers.
         values: The globals that have been found.
         changed: Those that a new fork would have with another value than the first ones, if the pool makes any.
@@ -139,7 +138,6 @@ class State:
         self.words: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
         self.sharing: Final = Sharing(self.snapshot)
-        self.has_replacements = False
         self.generators: Final[set[str]] = set()
         self.values: Final[dict[Global, object]] = {}
         self.changed: Final[list[Global]] = []
@@ -428,8 +426,7 @@ class State:
             self._sent.update((id(values[key]), key) for key in kept if type(values[key]) not in _CONSTANT_TYPES)
             suffix = self._pickle_apart([*(step for key, step in steps.items() if key not in kept), *options])
             request = (kept, list(self._unpicklable), list_class_ids(), prefix, suffix)
-            data, self.has_replacements = self._layer_branch.call(SENDING_LIMITS, Snapshot.dump, *request)
-            return cast(bytes, data)
+            return cast(bytes, self._layer_branch.call(SENDING_LIMITS, Snapshot.dump, *request))
         except ForkFailed:
             raise NeedsThisMachine(reasons.FAILED_PICKLING) from None
 
@@ -437,9 +434,7 @@ class State:
         if self._uses_keeper:
             return prefix + self._pickle_apart(steps)
         self._pickler = self._pickler or self.snapshot.create_pickler(self._unpicklable)
-        data = self._pickler.dumps_all(steps, prefix)
-        self.has_replacements = self._pickler.has_replacements
-        return data
+        return self._pickler.dumps_all(steps, prefix)
 
     def _pickle_apart(self, steps: Sequence[_Step]) -> bytes:
         """Pickle steps without the memo of the layers, which a branch has. They refer to its globals by name."""

@@ -245,10 +245,7 @@ def find_output(result: Result) -> RelayedOutput | None:
         return relayed
     if result.manifest is None or not result.manifest.outcomes:
         raise MalformedInput(result.problem or "the result cannot be read")
-    outcome = result.manifest.outcomes[0]
-    if outcome.output:
-        raise SwarmError("its worker is too old to send all of it")
-    return outcome.relayed
+    return result.manifest.outcomes[0].relayed
 
 
 def _has_terminal() -> bool:

@@ -86,8 +86,8 @@ class _Program:
         self.kept: Final = KeptFiles()
         self.summary: Final = Summary(self.kept)
         self.written: Final[dict[str, Written]] = {}
-        #: The lists of shared paths outside which workers have reported outputs. A worker of 0.4.0 reports only the
-        #: first ones, and not their calls, so any of its later calls may have such an output too.
+        #: The lists of shared paths outside which workers have reported outputs. Stored results of 0.4.0 name only
+        #: the first ones, and not their calls, so any later one may have such an output too.
         self.too_narrow: Final[set[tuple[str, ...]]] = set()
 
 

@@ -43,7 +43,7 @@ from swarm.privacy.variables import Variables
 
 _UNSUPERVISED_NOTICE: Final = (
     "A worker cannot see the files and connections that compiled code uses, so share all that calls need.\n"
-    "To see them, it needs task-swarm 0.6.0, Linux 5.3, and permission to use ptrace."
+    "To see them, it needs Linux 5.3 and permission to use ptrace."
 )
 _PRINTED_PATH: Final = reasons.RELOCATED_PATH.about("printed line")
 

@@ -65,7 +65,7 @@ class Identity(msgspec.Struct, frozen=True, array_like=True, gc=False):
     changed_ns: int = 0
     digest: bytes | None = None
     mode: int = 0
-    #: Files that were written together can have the same times. Version 0.4.0 did not record this.
+    #: Files that were written together can have the same times. Journals of 0.4.0 lack this.
     inode: int = 0
 
     def has_stamp(self, other: Identity) -> bool:
@@ -116,9 +116,9 @@ class Started(_Record, frozen=True):
     is_own: bool = False
     #: The times at which the previous run ended, and at which this one began.
     pause_ns: tuple[int, int] = (0, 0)
-    #: It compares the objects that a chunk shares. Versions up to 0.5.0 did not.
+    #: It compares the objects that a chunk shares. False in journals up to 0.5.0.
     checks_chunks: bool = False
-    #: Its keys use BLAKE3, and cover the objects that globals share. Versions up to 0.5.0 used SHA-256.
+    #: Its keys use BLAKE3, and cover the objects that globals share. Journals up to 0.5.0 use SHA-256.
     has_new_keys: bool = False
 
 
@@ -161,7 +161,7 @@ class Sent(_Record, frozen=True):
 
     task: TaskKey
     calls: list[tuple[bytes, int, int]]
-    #: Each call's ``Call.state``. Version 0.4.0 did not record these.
+    #: Each call's ``Call.state``. Journals of 0.4.0 lack these.
     states: list[bytes] = []
 
 
@@ -215,14 +215,14 @@ class Witnessed(_Record, frozen=True):
     tails: dict[bytes, tuple[int, bytes]] = {}
     #: The reason why its calls must run again, for a notice. It then has no output.
     objection: str | None = None
-    #: Only version 0.6.0 searched for each task's unnamed outputs, and noted whether it had time to find them all.
+    #: Only journals of 0.6.0 have each task's unnamed outputs, and say whether there was time to find them all.
     found: dict[bytes, tuple[Identity, bytes]] = {}
     has_found_all: bool = True
     #: The written files that are SQLite databases, and that its run has changed.
     databases: list[bytes] = []
     #: What it has written beyond its known outputs, if no listing can show where, or NaN if that is unknown.
     surplus_bytes: float = 0
-    #: Only version 0.6.0 recorded the earlier sizes of the files to which commands had appended.
+    #: Only journals of 0.6.0 have the earlier sizes of the files to which commands had appended.
     initial_sizes: dict[bytes, int] = {}
     #: Its surplus is unknown because a process was running in the background.
     has_background_job: bool = False

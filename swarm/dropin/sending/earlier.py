@@ -26,7 +26,6 @@ from swarm.formatting.ids import shorten_address
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.model import TERMINAL, JobId, Status, TaskId
-from swarm.wire.workers import KindSupport
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -55,15 +54,10 @@ class _TrustCheck:
         """Return the reason why a result must not be read, if there is one."""
         if result.manifest is None:  # it has no value
             return None
-        support = self._count_workers() or KindSupport(workers=0, outdated=0)
         worker = result.manifest.worker  # the root has verified this
-        if support.trusted_addresses is not None:
-            if worker in support.trusted_addresses:
-                return None
-            return f"their worker {shorten_address(worker)} is no longer trusted"
-        if any(instance.partition("/")[0] == worker for instance in support.instances):  # 0.4.0 lists only these
+        if worker in (self._count_workers().trusted_addresses or ()):
             return None
-        return f"their worker {shorten_address(worker)} is offline or no longer trusted"
+        return f"their worker {shorten_address(worker)} is no longer trusted"
 
 
 class EarlierResults:

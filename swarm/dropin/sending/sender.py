@@ -292,8 +292,6 @@ class Sender:
             self._unsent += self._imitation.take_layers()
             self._is_interrupted = False
             self.swarm.find_route(name, self._state, self.lane.get_run())
-        if self._state.has_replacements and isinstance(self.swarm, OtherMachines):
-            self.swarm.require_replacements(self.lane.get_run())
         if variables := self.swarm.release_variables(self._state):
             self._unsent.insert(0, variables)  # modules read them on import
         for layer in self._unsent:

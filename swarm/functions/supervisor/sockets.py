@@ -89,7 +89,7 @@ class Sockets:
         name = address.removeprefix(self._surroundings.prefix)
         finding = Finding(Kind.LISTENER, f"{identify_listener(listener)} {name}", self._record.state.call)
         if self._surroundings.is_isolated and address.startswith(LOOPBACK) and not address.endswith("/udp"):
-            finding = finding._replace(kind=Kind.NETWORK, name=address)  # a caller of 0.5.0 knows only this form
+            finding = finding._replace(kind=Kind.NETWORK, name=address)  # the sandbox has its own loopback
         self._local.setdefault(address, finding)
         return listener is not None
 

@@ -15,7 +15,7 @@ import trio
 from cachetools import LRUCache
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES, MAX_LOCK_BYTES, Lock
-from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, REPLACEMENTS_LABEL, VERDICT_LABEL, Call, SentCode
+from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.installed import Installation, read_installation
 from swarm.content.layout import LAYOUT_LABEL, Layout, read_layout
@@ -93,7 +93,7 @@ class CodeExecutor(FunctionExecutor):
             labels += (ISOLATED_LABEL,)
         if (sandbox is not None or self._program is not None) and (machine := describe_machine()):
             labels += (machine.label,)
-        self.family = attrs.evolve(self.family, labels=(*labels, VERDICT_LABEL, REPLACEMENTS_LABEL))
+        self.family = attrs.evolve(self.family, labels=labels)
         self._sandbox: Final = sandbox
         self._senders: Final = senders
         self._directory: Final = directory

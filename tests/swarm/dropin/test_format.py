@@ -20,7 +20,7 @@ sys.stdout.buffer.write(pickling.dumps(library_options.apply_options))
 """
 
 
-def test_number_does_not_change_what_an_earlier_worker_loads():
+def test_number_does_not_change_what_pickle_loads():
     assert add_format(CALLS).endswith(b"format:%d" % FORMAT)
     assert pickle.loads(add_format(CALLS)) == pickle.loads(CALLS)  # noqa: S301
 

@@ -42,10 +42,7 @@ class Labelled(set):
 def copy(value):
     pickler = InheritedPickler({})
     data = pickler.dumps((set_global, (__name__, "loaded", value)))
-    if not pickler.has_replacements:  # workers of earlier releases get it too
-        assert b"swarm.dropin.pickles" not in data
-        assert b"ordered_sets" not in data
-        pickle.loads(data)  # noqa: S301
+    assert b"swarm.dropin.pickles" not in data  # stored tasks must not depend on these modules
     LayerReader(0).load_layer(data)
     return globals().pop("loaded")
 
@@ -114,7 +111,6 @@ def test_the_literals_in_a_function_keep_their_order_without_a_replacement():
         function = eval(f"lambda: (list({{{members}}}), [one for one in {{{members}}}])", {})  # noqa: S307
         pickler = InheritedPickler({})
         data = pickler.dumps((set_global, ("", "", function)))
-        assert not pickler.has_replacements
         assert pickle.loads(data)[1][2]() == function()  # noqa: S301
 
 

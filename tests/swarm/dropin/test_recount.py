@@ -19,7 +19,7 @@ def test_calls_return_from_an_isolated_worker_that_drops_its_python_between_two_
     def count(_kind, labels, trusted):
         instances = ("worker/1",) if own_labels.issuperset(labels) else ()
         own_labels.discard(PYTHON_LABEL)
-        return KindSupport(workers=len(instances), outdated=0, instances=instances)
+        return KindSupport(workers=len(instances), instances=instances)
 
     place = object.__new__(OtherMachines)
     vars(place).update(job_options=SimpleNamespace(labels=(), trusted_only=False), gaps=object(), stragglers=None)

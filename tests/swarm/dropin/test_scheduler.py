@@ -11,7 +11,6 @@ import attrs
 import pytest
 
 from swarm.api.results import Result
-from swarm.content.calls import VERDICT_LABEL
 from swarm.content.dropin_format import CHANGED, UNCHANGED, add_format
 from swarm.dropin.calls import Call, Context, FutureReceiver, Series, SharedChunk
 from swarm.dropin.job.shipment import Shipment, draft_group
@@ -427,16 +426,15 @@ def test_a_paid_task_has_one_call_unless_it_may_have_to_finish_its_chunk():
     assert [len(group.calls) for group in workers.running] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("labels", [(), (VERDICT_LABEL,)])
-def test_a_paid_task_asks_for_a_verdict_only_if_every_worker_gives_one(labels):
+def test_a_paid_task_asks_for_a_verdict():
     workers = FakeLane("workers")
     submit_shared(Scheduler(FakeLane("own"), workers), 2, is_divisible=None, is_metered=True)
     (group,) = workers.running
     context = group.calls[0].context
-    route = SimpleNamespace(labels=labels, may_pickle=False, gaps=None, encode_arguments=lambda args, _: args)
+    route = SimpleNamespace(may_pickle=False, gaps=None, encode_arguments=lambda args, _: args)
     shipment = attrs.evolve(context.shipment, route=SimpleNamespace(refresh=lambda: route))
     _, data, *_, limit_s = draft_group(context.function, shipment, group.calls, group.limit_s).arguments
-    assert (data == add_format(pickle.dumps(pickle.loads(data)))) == (not labels)  # noqa: S301
+    assert data != add_format(pickle.dumps(pickle.loads(data)))  # noqa: S301
     assert limit_s is None
 
 
@@ -456,8 +454,6 @@ def test_a_later_group_fails_only_if_no_earlier_one_finishes_its_chunk(is_supers
 @pytest.mark.parametrize(
     ("entries", "refused", "lane"),
     [
-        ([(1, "a"), (2, "b")], None, "workers"),
-        ([[1], [1, 2]], None, "own"),  # an older worker gives no verdict
         ([[1], [2], UNCHANGED], None, "workers"),
         ([[1], [2], UNCHANGED], 1, "own"),
         ([[1], [2], CHANGED], 1, "own"),

@@ -288,7 +288,7 @@ def test_secret_variables_are_recognized_by_their_names_and_within_others(monkey
 
 @pytest.mark.parametrize(("count", "expected"), [(None, 20), (10_000, 20), (1, 1)])
 def test_a_count_of_workers_describes_one_machine(count, expected):
-    support = KindSupport(workers=2, outdated=0, may_send_code=True, cores=(4, 16))
+    support = KindSupport(workers=2, may_send_code=True, cores=(4, 16))
     run = SimpleNamespace(client=SimpleNamespace(kind_support=lambda *_, **__: support))
     place = create_place(count)
     assert place.wait_for_processes(run) == expected

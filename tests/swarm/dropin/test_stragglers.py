@@ -9,7 +9,7 @@ from swarm.wire.workers import KindSupport
 
 
 def list_workers(*names):
-    return KindSupport(workers=len(names), outdated=0, instances=tuple(f"{name}/1" for name in names))
+    return KindSupport(workers=len(names), instances=tuple(f"{name}/1" for name in names))
 
 
 def select(*, call_s=None, age_s=100, idle=1, is_online=True, is_isolated=True):

@@ -230,17 +230,16 @@ async def test_exception_has_no_text_beyond_its_message(tmp_path):
     assert attributes == {"msg": "Expecting value", "pos": 0, "lineno": 1, "colno": 1}
 
 
-async def test_nans_are_normalized_only_for_the_spot_checks_of_an_old_root(tmp_path):
+async def test_nans_keep_their_bits(tmp_path):
     module = tmp_path / "points.py"
     module.write_text(
         "import numpy, swarm\n@swarm.task\ndef red():\n    return numpy.uint32([0xFFC81E0A]).view('f4')\n"
     )
-    spec = {"function": "points.red", "number": 0, "arguments": "[[],{}]", "accepts_binary": True}
+    spec = {"function": "points.red", "number": 0, "arguments": "[[],{}]"}
     async with open_caller(tmp_path, str(module)) as call:
         unchecked = await call.run("points.red", spec)
-        checked = await call.run("points.red", {**spec, "is_compared": True}, ignores_nan_bits=True)
-        for_old_root = await call.run("points.red", {**spec, "is_compared": True})
-    assert [array.view("u4")[0] for array in (unchecked, checked, for_old_root)] == [0xFFC81E0A, 0xFFC81E0A, 0x7FC00000]
+        checked = await call.run("points.red", {**spec, "is_compared": True})
+    assert [array.view("u4")[0] for array in (unchecked, checked)] == [0xFFC81E0A] * 2
 
 
 async def test_reservations_decide_threads_and_gpus(tmp_path):

@@ -39,7 +39,7 @@ from swarm.pool.dispatcher import Dispatcher
 from swarm.pool.routes import InstalledRoute, LocalRoute
 from swarm.pool.swarms import Processes, Session, SharedSwarm
 from swarm.pool.tasks import TaskBuilder
-from swarm.wire import BINARY_VALUES, MAX_SUBMISSION_BYTES, JobView
+from swarm.wire import MAX_SUBMISSION_BYTES, JobView
 from swarm.wire.workers import KindSupport, Stall
 
 
@@ -63,7 +63,7 @@ class FakeClient:
         self.explanation = {"status": "active"}
         self.stalls = ()
         self.counts = {}
-        self.support = KindSupport(workers=1, outdated=0, accepts_parts=True)
+        self.support = KindSupport(workers=1)
         self.tasks = []
         self.uploads = []
         self.inputs_per_request = []
@@ -544,25 +544,6 @@ def test_invalid_options_are_refused(options):
         swarm.Pool(**options)
 
 
-@pytest.mark.parametrize(
-    ("support", "is_binary"),
-    [
-        (KindSupport(workers=2, outdated=0), True),
-        (KindSupport(workers=2, outdated=1), False),
-        (KindSupport(workers=0, outdated=0), False),
-        (None, False),
-    ],
-)
-def test_released_values_keep_their_encoding_unless_every_worker_is_new(pool, client, support, is_binary):
-    client.support = support
-    client.permits.release(2)
-    client.upload_permits.release()
-    assert [pool.submit(identity, value).id for value in (bytes(20_000), {1})] == ["t0", "t1"]
-    assert client.uploads[0].startswith(b'[[{"$bytes":"AAAA') is not is_binary
-    assert [BINARY_VALUES in task.requires.versions for task in client.tasks] == [is_binary, True]
-    assert client.tasks[0].spec.get("accepts_binary", False) is (support is not None)
-
-
 def submit_as_one_batch(pool, client, values):
     pool.submit(identity, 0)
     client.next_batch()
@@ -586,11 +567,8 @@ def test_arguments_are_uploaded_separately_if_the_root_rejects_them_together(poo
     assert futures[1].exception(TEST_TIMEOUT_S).code == "storage_limit_exceeded"
 
 
-@pytest.mark.parametrize(
-    ("size_bytes", "is_root_new", "uploads"), [(2_000_000, True, 1), (20_000, True, 2), (2_000_000, False, 5)]
-)
-def test_repeated_argument_is_shared_unless_the_root_is_too_old(pool, client, size_bytes, is_root_new, uploads):
-    client.support = KindSupport(workers=1, outdated=0, accepts_parts=is_root_new)
+@pytest.mark.parametrize(("size_bytes", "uploads"), [(2_000_000, 1), (20_000, 2)])
+def test_repeated_argument_is_shared(pool, client, size_bytes, uploads):
     submit_as_one_batch(pool, client, [[bytes(size_bytes), number] for number in range(5)])
     assert sum(len(data) >= size_bytes for data in client.uploads) == uploads
     assert not client.tasks[-1].requires.labels

@@ -127,13 +127,6 @@ async def test_bits_of_nans_are_kept_but_not_compared(tmp_path: Path, size_bytes
         assert await run(api, bob, arm) == "completed"
 
 
-async def test_worker_is_told_that_it_can_keep_the_bits_of_nans(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
-        await submit(api)
-        (grant,) = (await (await join(api, "alice")).poll(want=1))["grants"]
-        assert grant["task"]["ignores_nan_bits"]
-
-
 async def test_returned_files_are_compared_and_output_is_not(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api)

@@ -1,35 +1,13 @@
-"""The API for function calls: the workers that support them, and their limits."""
+"""The API for function calls: their limits."""
 
 import pytest
 from msgspec.structs import replace
 
 from harness.api import HELLO, running_api
-from swarm.wire import BINARY_VALUES, MAX_CALL_RUN_S, MAX_REPORT_BYTES
+from swarm.wire import MAX_CALL_RUN_S, MAX_REPORT_BYTES
 
-OLD = replace(HELLO, kinds={"fn.one": "1"}, has_optional_urls=True)
-NEW = replace(OLD, kinds={"fn.one": "1", BINARY_VALUES: "1"})
+WORKER = replace(HELLO, kinds={"fn.one": "1"}, has_optional_urls=True)
 CALL = {"kind": "fn.one"}
-
-
-async def test_binary_values_go_only_to_workers_that_support_them(tmp_path):
-    async with running_api(tmp_path) as api:
-        carol, old, new = await api.requester("carol"), await api.worker("old"), await api.worker("new")
-        await old.poll(hello=OLD)
-        await new.poll(hello=NEW)
-        root = {"accepts_parts": True, "serves_installed": True}
-        assert (await carol.get("/v1/kinds/fn.one")).data == root | {"workers": 2, "outdated": 1, "cores": [1, 1]}
-        assert (await carol.get(f"/v1/kinds/{BINARY_VALUES}")).data == root | {"workers": 0, "outdated": 0}
-        listed = (await api.operator.get("/v1/workers")).data["items"]
-        assert [worker["kinds"] for worker in listed] == [{"fn.one": "1"}] * 2
-
-        call = {**CALL, "requires": {"versions": {BINARY_VALUES: "1"}}}
-        (task,) = (await carol.post("/v1/tasks", {"tasks": [call]})).data["tasks"]
-        assert "grants" not in await old.poll(want=1)
-        why = (await carol.get(f"/v1/tasks/{task['id']}/why")).data
-        (refused,) = [worker for worker in why["workers"] if "refusal" in worker]
-        assert refused["worker"] == old.address
-        assert refused["refusal"]["message"].endswith("upgrade the worker")
-        assert len((await new.poll(want=1))["grants"]) == 1
 
 
 @pytest.mark.parametrize("task", [{"kind": "noop"}, {"kind": "fn.one", "urls": ["http://h.example/"]}])
@@ -54,7 +32,7 @@ async def test_report_reaches_only_the_owner_and_goes_with_its_job(tmp_path, dat
     async with running_api(tmp_path, ledger=database) as api:
         carol, dave, alice = await api.requester("carol"), await api.requester("dave"), await api.worker("alice")
         job = (await carol.post("/v1/tasks", {"tasks": [CALL]})).data["job"]
-        response = await alice.poll(hello=NEW, want=1)
+        response = await alice.poll(hello=WORKER, want=1)
         assert response["accepts_failure_reports"]
         (grant,) = response["grants"]
         task = grant["task"]["id"]
@@ -77,7 +55,7 @@ async def test_why_names_the_limit_of_the_job(tmp_path):
         job = (await carol.post("/v1/jobs", {"max_running": 2})).data["id"]
         calls = [{**CALL, "spec": {"number": number}} for number in range(3)]
         last = (await carol.post("/v1/tasks", {"job": job, "tasks": calls})).data["tasks"][-1]["id"]
-        assert len((await alice.poll(hello=NEW, want=8, limits={"per_host": 1, "call_slots": 2}))["grants"]) == 2
+        assert len((await alice.poll(hello=WORKER, want=8, limits={"per_host": 1, "call_slots": 2}))["grants"]) == 2
 
         why = (await carol.get(f"/v1/tasks/{last}/why")).data
         assert why["message"].startswith("the job is at its limit of 2 running tasks")
@@ -100,7 +78,7 @@ async def test_why_says_what_is_ahead(tmp_path, database):
         await submit(carol, 1, priority=4)
         await submit(dave, 1)
         await submit(dave, 3, priority=6)
-        await alice.poll(hello=NEW, want=8, limits={"per_host": 1, "call_slots": 1})
+        await alice.poll(hello=WORKER, want=8, limits={"per_host": 1, "call_slots": 1})
 
         assert (await carol.get(f"/v1/tasks/{last}/why")).data["message"].split("; ")[2:] == [
             "it is behind 2 tasks with a higher priority",

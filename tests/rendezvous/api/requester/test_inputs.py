@@ -27,7 +27,7 @@ from rendezvous.store.collect import collect_from
 from rendezvous.store.private_blocks import TransientBlocks, open_private_blocks
 from swarm.client import Client
 from swarm.content.call_values import InputFile
-from swarm.content.calls import PARTS_LABEL, ArgumentPart, Call, link_parts
+from swarm.content.calls import ArgumentPart, Call, link_parts
 from swarm.content.car import encode_car
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -116,12 +116,12 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
     body = b"".join(encode_car(blocks.items()))
     numbers = itertools.count()
 
-    async def list_attached(caller: Caller, job: str, *labels: str) -> list[bytes]:
+    async def list_attached(caller: Caller, job: str) -> list[bytes]:
         for cid, value in blocks.items():
             call = Call(function="m.f", number=next(numbers), arguments=ContentRef(cid, len(value)))
             await submit(caller, job, NewTask(kind="fn.m.f", spec=msgspec.to_builtins(call)))
         worker = await api.worker(f"worker-{next(numbers)}")
-        hello = msgspec.structs.replace(msgspec.convert(HELLO, Hello), kinds={"fn.m.f": "1"}, labels=labels)
+        hello = msgspec.structs.replace(msgspec.convert(HELLO, Hello), kinds={"fn.m.f": "1"})
         poll = worker.build_poll(want=3, hello=hello)
         first, repeated = [(await worker.post("/v1/turns", poll)).data["grants"] for _ in range(2)]
         assert [grant["task"].get("arguments") for grant in repeated] == [None] * 3
@@ -145,12 +145,11 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
         assert await api.server.store.get_many(blocks) == {}
 
         for _ in range(2):  # from memory, and then from the store
-            assert await list_attached(carol, job, PARTS_LABEL) == values[:2]
-        assert await list_attached(carol, job) == []
-        assert await list_attached(dave, await open_job(dave), PARTS_LABEL) == []
+            assert await list_attached(carol, job) == values[:2]
+        assert await list_attached(dave, await open_job(dave)) == []
 
 
-async def test_arguments_in_parts_are_one_file_for_an_older_worker(tmp_path: Path, database) -> None:
+async def test_arguments_in_parts_can_be_read_as_one_file(tmp_path: Path, database) -> None:
     head = b"the other arguments"
     parts = (ArgumentPart(ContentRef(raw_cid(head), len(head))), ArgumentPart(REF, is_cached=True))
     whole, nodes = link_parts(parts)

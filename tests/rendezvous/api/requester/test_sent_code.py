@@ -20,12 +20,12 @@ from rendezvous.policy.alarms import MAX_EXECUTOR_ERRORS
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND
 from swarm.content.cid import raw_cid
-from swarm.wire import BINARY_VALUES, KindSupport
+from swarm.wire import KindSupport
 from swarm.wire.workers import Resources
 from tests.rendezvous.api.dispatch.test_call_checks import run as run_call
 from tests.rendezvous.lab_job import build_sent_call
 
-ANY_SENDER = replace(HELLO, kinds={CODE_KIND: "1", BINARY_VALUES: "1"})
+ANY_SENDER = replace(HELLO, kinds={CODE_KIND: "1"})
 CALL = {"kind": CODE_KIND, "spec": {"function": "words.count"}}
 
 
@@ -99,17 +99,11 @@ async def test_kind_support_counts_the_workers_that_could_run_the_task(tmp_path)
 
         support = await ask(carol)
         assert (support.workers, support.may_send_code, support.cores, len(support.instances)) == (2, True, (4, 1), 2)
-        assert await ask(dave) == KindSupport(
-            accepts_parts=True, serves_installed=True, workers=1, outdated=0, may_send_code=False, cores=(4,)
-        )
+        assert await ask(dave) == KindSupport(workers=1, may_send_code=False, cores=(4,))
         assert (await ask(carol, labels=["gpu", "a,b &c"])).workers == 1
         assert (await ask(carol, trusted=True)).workers == 0
-        assert await ask(dave, "fn.words.count", version="2") == KindSupport(
-            accepts_parts=True, serves_installed=True, workers=1, outdated=1, cores=(1,)
-        )
-        assert await ask(carol, "fn.words.count", version="1") == KindSupport(
-            accepts_parts=True, serves_installed=True, workers=0, outdated=0, may_send_code=True
-        )
+        assert await ask(dave, "fn.words.count", version="2") == KindSupport(workers=1, cores=(1,))
+        assert await ask(carol, "fn.words.count", version="1") == KindSupport(workers=0, may_send_code=True)
         assert (await carol.get("/v1/kinds/fn.code?" + "&".join(["label=a"] * 100))).code == "bad_request"
 
 

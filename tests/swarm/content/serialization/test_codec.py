@@ -17,7 +17,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
-from swarm.content.call_values import MAX_DEPTH, InputFile
+from swarm.content.call_values import MAX_DEPTH, InputFile, to_json
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.serialization.files import File
 from swarm.errors import MalformedInput, UnsupportedValue
@@ -89,13 +89,13 @@ def test_seed_gives_the_same_numbers():
     assert np.random.default_rng(send(seed)).random() == np.random.default_rng(seed).random()
 
 
-def test_json_equals_that_of_the_last_release():
+def test_json_equals_that_of_stored_tasks_and_results():
     rng = random.Random(1)
     digest = hashlib.sha256()
     for _ in range(1000):
         value = generate_released(rng, 3)
-        digest.update(RELEASED.encode_result(value, Encoding.JSON).data)
-        digest.update(RELEASED.encode_arguments("f", [value, (INPUT,)], {"a": value}, Encoding.JSON).data)
+        digest.update(RELEASED.encode_result(value, Encoding.JSON_IF_POSSIBLE).data)
+        digest.update(RELEASED.encode_arguments("f", [value, (INPUT,)], {"a": value}, Encoding.JSON_IF_POSSIBLE).data)
     # Computed with swarm/content/call_values.py of d1a8c662.
     assert digest.hexdigest() == "de4912780d5555213c0b90e72e357347f60c9af2e21a5168ce6e70e80da908e0"
 
@@ -116,12 +116,6 @@ def test_choice_of_encoding(value, binary_in):
         encoded = CODEC.encode_result(value, encoding)
         assert encoded.is_binary == (encoding in binary_in)
         assert_same(CODEC.decode_result(encoded.data), value)
-
-
-def test_value_that_needs_binary_asks_for_an_upgrade():
-    with pytest.raises(UnsupportedValue, match=r"f\(\) argument b\[0\] is a tuple") as error:
-        CODEC.encode_arguments("f", [1], {"b": [(1,)]}, Encoding.JSON)
-    assert "too old" in error.value.hint
 
 
 @pytest.mark.parametrize("extra", [None, 1j])
@@ -201,7 +195,7 @@ def test_unsupported_values_are_explained(value, message, hint):
 )
 def test_list_is_suggested_for_json_only_if_it_keeps_the_data(value, is_lossless):
     with pytest.raises(UnsupportedValue) as error:
-        CODEC.encode_result(value, Encoding.JSON)
+        to_json(value, "the result")
     assert ("tolist" in error.value.hint) == is_lossless
 
 

@@ -86,7 +86,7 @@ def test_released_values_have_their_json_form_and_digest():
     for _ in range(200):
         value = [generate_released(rng, 3), "x" * 20_000]
         record = encode(value, codec)
-        document = orjson.loads(codec.encode_result(value, Encoding.JSON).data)
+        document = orjson.loads(codec.encode_result(value, Encoding.JSON_IF_POSSIBLE).data)
         assert is_binary(record)
         assert repr(to_json_record(record)) == repr(document)
         assert digest_record(record) == hashlib.sha256(orjson.dumps(document, option=orjson.OPT_SORT_KEYS)).hexdigest()

@@ -300,7 +300,7 @@ def test_a_file_that_stays_is_not_replaced_by_a_directory(project):
     assert (read_tree(project.top), project.list_kept()) == (project.before, [b"new"])
 
 
-def test_a_warning_of_an_older_worker_stops_its_later_deletions(project):
+def test_a_warning_in_a_stored_result_of_0_4_0_stops_later_deletions(project):
     report = encode_report(None, "", environment=EnvironmentReport("3.12", ((Kind.WRITTEN, "/archive/a.gz"),)))
     result = SimpleNamespace(status=Status.FAILED, reason="executor_error", report=report, manifest=None)
     returned_files.receive_changes(None, result, build_layout([str(project.data)]))
