@@ -6,6 +6,7 @@ import contextlib
 import functools
 import os
 import re
+import shutil
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -34,6 +35,8 @@ class Record(msgspec.Struct, frozen=True):
     version: str = ""
     files: tuple[str, ...] = ()
     url: str | None = None
+    #: The time of the record itself, which conda writes after the package's files.
+    written_ns: int = 0
 
     @property
     def is_public(self) -> bool:
@@ -115,12 +118,19 @@ def find_environment(path: str) -> CondaEnvironment | None:
     return None
 
 
+def find_program_environment(program: str) -> CondaEnvironment | None:
+    """Return the environment that has installed the program which a command would run."""
+    path = shutil.which(program)
+    return None if path is None else find_environment(os.path.abspath(path))
+
+
 @functools.cache
 def _read_records(directory: Path, _modified_ns: int) -> Sequence[Record]:
     records = []
     for file in sorted(directory.glob("*.json")):
         try:
-            records.append(msgspec.json.decode(file.read_bytes(), type=Record))
+            record = msgspec.json.decode(file.read_bytes(), type=Record)
+            records.append(msgspec.structs.replace(record, written_ns=file.stat().st_mtime_ns))
         except (OSError, msgspec.DecodeError) as exc:
             raise ConfigurationError(f"conda's record {file} cannot be read: {exc}") from None
     return records

@@ -16,7 +16,6 @@ from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_version
 
 from swarm.code.bundle import Lock
-from swarm.code.copying import Copying, can_copy
 from swarm.code.declarations import Declaration, read_declaration
 from swarm.code.indexes import Indexes, NoSolution
 from swarm.code.releases import Release, compare_release
@@ -74,7 +73,7 @@ def collect_dependencies(
     optional: Collection[Distribution],
     earlier: Dependencies | None = None,
     *,
-    copying: Copying = Copying.NEVER,
+    may_copy: bool = False,
 ) -> Dependencies:
     """Decide how each package reaches workers.
 
@@ -83,7 +82,7 @@ def collect_dependencies(
         imported: The distributions that the code imports.
         optional: Further distributions. They are locked if an index has them, and are never sent as files.
         earlier: A result for the same bundle, whose comparisons are not repeated.
-        copying: Whether a compiled package without a wheel may be sent.
+        may_copy: Whether a compiled package without a wheel may be sent.
 
     Raises:
         ConfigurationError: Workers cannot get the program's packages.
@@ -91,10 +90,15 @@ def collect_dependencies(
     indexes = Indexes(Path.cwd() if file is None else file.parent)
     try:
         declared = Declaration() if file is None else read_declaration(file, indexes)
-        may_copy = copying is Copying.IF_USEFUL or (copying is Copying.IF_REQUIRED and declared.source is None)
         return _collect(declared, imported, optional, indexes, earlier, may_copy=may_copy)
     except (ValueError, msgspec.ValidationError) as exc:
         raise ConfigurationError(f"the dependencies of {file} are invalid: {exc}") from None
+
+
+def can_copy(distribution: Distribution) -> bool:
+    """Return whether a copy of a compiled package would be complete. One of the system needs the system's others."""
+    is_system = distribution.directory.parts[:3] in (("/", "usr", "lib"), ("/", "usr", "lib64"))
+    return bool(distribution.list_files()) and not distribution.is_pure and not is_system
 
 
 def _collect(

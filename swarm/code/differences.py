@@ -17,8 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarm.code.conda import CondaEnvironment, find_environment
-from swarm.code.copying import Copying
+from swarm.code.conda import CondaEnvironment, find_environment, find_program_environment
 from swarm.code.installed import Provider
 from swarm.code.packing import Project
 from swarm.code.usage import find_distribution
@@ -56,7 +55,7 @@ class Difference(NamedTuple):
 
 def find_providers(kind: str, name: str, project: Project) -> list[Provider]:
     """Return the distributions from an index, or the conda environment, that have what a worker looked for."""
-    if project.copying is Copying.IF_USEFUL and (environment := _find_conda_environment(kind, name, project)):
+    if project.may_copy and (environment := _find_conda_environment(kind, name, project)):
         return [environment]
     found: list[Distribution | None] = []
     if kind == Kind.MODULE and _is_module_name(name):
@@ -75,7 +74,7 @@ def find_differences(kind: str, name: str, project: Project) -> Iterator[Differe
     if "\0" in name or _is_written_in_place(kind, name, project):
         return
     if _find_conda_environment(kind, name, project):
-        if project.copying is not Copying.IF_USEFUL:  # otherwise, the environment will be sent
+        if not project.may_copy:  # otherwise, the environment will be sent
             yield Difference(Kind.SYSTEM_PROGRAM, name)
         return
     if kind == Kind.DIRECTORY:
@@ -91,12 +90,11 @@ def _find_conda_environment(kind: str, name: str, project: Project) -> CondaEnvi
     """Return the environment that has the program or file that a worker has lacked, or has had in another version."""
     if "\0" in name or project.layout is None or project.is_in_place:
         return None
-    path = None
+    environment = None
     if kind in (Kind.PROGRAM, Kind.SYSTEM_PROGRAM):
-        path = shutil.which(name)
-    elif kind == Kind.PATH:
-        path = next(_find_paths(kind, name, project), None)
-    environment = None if path is None else find_environment(os.path.abspath(path))
+        environment = find_program_environment(name)
+    elif kind == Kind.PATH and (path := next(_find_paths(kind, name, project), None)):
+        environment = find_environment(os.path.abspath(path))
     # A worker that had it has lacked something else, such as the target of a link.
     return None if environment in project.installed.environments else environment
 

@@ -6,6 +6,7 @@ import functools
 import os
 import re
 import shutil
+import stat
 import sys
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from pathlib import Path
@@ -14,9 +15,8 @@ from typing import Final, NamedTuple
 import attrs
 
 from swarm.code.bundle import Lock
-from swarm.code.conda import CondaEnvironment, find_own_environment
-from swarm.code.copying import Copying, can_copy
-from swarm.code.dependencies import Dependencies, collect_dependencies
+from swarm.code.conda import CondaEnvironment, Record, find_own_environment
+from swarm.code.dependencies import Dependencies, can_copy, collect_dependencies
 from swarm.code.usage import list_required
 from swarm.content.environment import PYTHONS, SYSTEM_PATH
 from swarm.content.installed import select_outermost
@@ -82,7 +82,7 @@ class Installed:
             if one.read("INSTALLER").strip() != "conda" or not find_root(str(one.directory), self._prefixes):
                 paths = _list_distribution_files(one, has_python=self.has_python)
                 found.append(Package(one.name, tuple(paths), _LOCAL_TAG.search(one.read("WHEEL")) is not None))
-        seen: set[str] = set()
+        seen = {str(path) for path, decision in self._edited.items() if not decision.is_sent}
         packages = []
         for package in found:
             packages.append(package._replace(paths=tuple(sorted(set(package.paths) - seen))))
@@ -142,8 +142,9 @@ class Installed:
         return mount is not None and not all(map(_is_listed, path.removeprefix(mount).split("/")))
 
     def decide_files(self) -> dict[Path, Decision]:
-        """Return the decisions on the files of packages that do not come from an index, and so may be private."""
-        return {path: one for source in self._list_distributions() for path, one in _decide_files(source).items()}
+        """Return the decisions on the files that may be private: edited ones, and those that no index has."""
+        decisions = {path: one for source in self._list_distributions() for path, one in _decide_files(source).items()}
+        return decisions | self._edited
 
     def describe(self) -> Iterator[str]:
         """Yield a line for each environment, and one for the other packages."""
@@ -163,7 +164,11 @@ class Installed:
                 found.update(f"{parent}/{name}" for name in names if _is_listed(name))
         for one in list_installed().values() if self.has_python else ():
             found.difference_update(_list_recorded(one))  # it may be sent with the code, or not be needed
-        return sorted(found - self.paths)
+        return sorted(found - self.paths - set(map(str, self._edited)))
+
+    @functools.cached_property
+    def _edited(self) -> dict[Path, Decision]:
+        return {path: one for environment in self.environments for path, one in _decide_edited(environment)}
 
     @functools.cached_property
     def _directories(self) -> frozenset[str]:
@@ -192,8 +197,8 @@ def choose_packages(
     file: Path | None,
     imported: Collection[Distribution],
     optional: Collection[Distribution],
-    copying: Copying,
     *,
+    may_copy: bool,
     copied: Collection[Provider] = (),
     earlier: Dependencies | None = None,
 ) -> tuple[Dependencies, Installed]:
@@ -206,15 +211,15 @@ def choose_packages(
     Raises:
         ConfigurationError: Workers cannot get the program's packages.
     """
-    own = None if copying is Copying.NEVER else find_own_environment()
+    own = find_own_environment() if may_copy else None
     environments = frozenset(one for one in copied if isinstance(one, CondaEnvironment))
     distributions = frozenset(one for one in copied if isinstance(one, Distribution))
     if own is None:
-        dependencies = collect_dependencies(file, imported, optional, earlier, copying=copying)
+        dependencies = collect_dependencies(file, imported, optional, earlier, may_copy=may_copy)
         return dependencies, Installed(environments, distributions.union(dependencies.compiled))
     if own not in environments and not distributions:
         try:
-            dependencies = collect_dependencies(file, imported, optional, earlier, copying=copying)
+            dependencies = collect_dependencies(file, imported, optional, earlier, may_copy=may_copy)
             if not dependencies.compiled:
                 return dependencies, Installed(environments)
         except ConfigurationError:  # conda's packages may have no index, or the name of another project
@@ -243,6 +248,24 @@ def _is_in_own_environment(distribution: Distribution) -> bool:
 def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
     # Some libraries look for this directory. Its files stay here, because a channel's URL may have a token.
     yield Package(METADATA_DIRECTORY, (f"{environment.prefix}/{METADATA_DIRECTORY}",), is_native=False, is_public=True)
+    for record, paths in _locate_records(environment):
+        is_native = record.name == _LEVEL_PACKAGE and record.version != "1"
+        yield Package(record.name, paths, is_native, record.is_public)
+
+
+def _decide_edited(environment: CondaEnvironment) -> Iterator[tuple[Path, Decision]]:
+    """Yield the files that have changed since conda installed them, and that may have a secret."""
+    known = list_secrets()
+    for record, paths in _locate_records(environment):
+        for path in paths:
+            status = os.lstat(path)
+            is_edited = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > record.written_ns
+            if is_edited and (decision := decide_file(Path(path), known)).reason:
+                yield Path(path), decision
+
+
+def _locate_records(environment: CondaEnvironment) -> Iterator[tuple[Record, tuple[str, ...]]]:
+    """Yield each package's record, with the paths of its existing files."""
     prefix = environment.prefix
     real_prefix = os.path.realpath(prefix)
 
@@ -253,9 +276,7 @@ def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
 
     for record in environment.list_records():
         found = map(os.path.split, _select_existing(prefix, record.files))
-        paths = tuple(f"{resolve(parent)}/{name}" for parent, name in found)
-        is_native = record.name == _LEVEL_PACKAGE and record.version != "1"
-        yield Package(record.name, paths, is_native, record.is_public)
+        yield record, tuple(f"{resolve(parent)}/{name}" for parent, name in found)
 
 
 def _list_distribution_files(distribution: Distribution, *, has_python: bool) -> Iterator[str]:

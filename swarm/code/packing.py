@@ -16,8 +16,7 @@ import msgspec
 
 from swarm.code.bundle import LOCK_FILE, MAX_BUNDLE_BYTES
 from swarm.code.conda import find_own_environment
-from swarm.code.copying import Copying, can_copy
-from swarm.code.dependencies import IN_PLACE, Dependencies
+from swarm.code.dependencies import IN_PLACE, Dependencies, can_copy
 from swarm.code.ignores import Ignores
 from swarm.code.installed import Installed, Provider, choose_packages, select_copyable
 from swarm.code.selection import COMPILED_SUFFIX, Selection
@@ -25,6 +24,7 @@ from swarm.code.usage import list_referenced, list_required
 from swarm.content.installed import INSTALLATION_FILE, Installation
 from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
 from swarm.content.locations import Location
+from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
 from swarm.content.trees import measure_member
 from swarm.errors import ConfigurationError
@@ -60,6 +60,7 @@ class Project:
         file: The module of the first function, if that belongs to the project.
         imported: The distributions that the code imports.
         layout: The paths that the sandbox should reproduce, if any.
+        may_copy: Compiled modules, and packages that no index can supply, may be sent from this machine.
         installed: The packages that travel as they are installed.
         installation: How workers use those and the compiled modules. It is set once they have been uploaded.
         archive: The input that has those packages.
@@ -76,7 +77,7 @@ class Project:
     file: Path | None
     imported: frozenset[Distribution]
     layout: Layout | None = None
-    copying: Copying = Copying.NEVER
+    may_copy: bool = False
     installed: Installed = attrs.field(factory=Installed)
     installation: Installation | None = None
     archive: ContentRef | None = None
@@ -110,7 +111,7 @@ class Project:
         optional = {*distributions, *list_referenced(list_required(self.imported).values())}
         if not (optional or providers) or self.is_in_place:
             return self
-        if self.copying is not Copying.IF_USEFUL:
+        if not self.may_copy:
             return self._choose_packages(optional, ())
         project = self._choose_packages(optional, {*providers} - distributions)
         if compiled := select_copyable(one for one in distributions if one.name not in project.package_names):
@@ -126,14 +127,14 @@ class Project:
 
     def list_compiled(self) -> list[Path]:
         """Return the project's compiled modules, which need a worker that fits."""
-        if self.copying is not Copying.IF_USEFUL:
+        if not self.may_copy:
             return []
         return [path for path in self.files if path.suffix == COMPILED_SUFFIX]
 
     def _choose_packages(self, optional: Collection[Distribution], copied: Collection[Provider]) -> Project:
         copied = {*copied, *self.installed.environments, *self.installed.distributions}
         dependencies, installed = choose_packages(
-            self.file, self.imported, optional, self.copying, copied=copied, earlier=self.dependencies
+            self.file, self.imported, optional, may_copy=self.may_copy, copied=copied, earlier=self.dependencies
         )
         if installed == self.installed:  # its files have been listed
             installed = self.installed
@@ -167,19 +168,21 @@ def collect_project(
     is_shared: Callable[[Path], bool] = lambda _: False,
     *,
     is_in_place: bool = False,
-    copying: Copying = Copying.NEVER,
+    sends_compiled: bool = False,
 ) -> Project:
     """Select the files and packages that some functions need.
 
     The first function's module declares the packages, unless there is a ``script``. That is not sent. See
-    ``Selection`` for ``is_shared``. With ``is_in_place``, only the project's modules are selected.
+    ``Selection`` for ``is_shared``. With ``is_in_place``, only the project's modules are selected. With
+    ``sends_compiled``, this machine's compiled files may be sent too, if workers can run those of its platform.
 
     Raises:
         ConfigurationError: The code cannot be sent.
         OSError: A file cannot be read.
     """
+    may_copy = sends_compiled and not is_in_place and describe_machine() is not None
     with contextlib.ExitStack() as resources:
-        selection = Selection(Ignores(resources), is_shared, has_compiled=copying is Copying.IF_USEFUL)
+        selection = Selection(Ignores(resources), is_shared, has_compiled=may_copy)
         modules = _find_modules(locations, included, selection)
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())
@@ -187,8 +190,8 @@ def collect_project(
         dependencies = IN_PLACE
         installed = Installed()
         if not is_in_place:
-            copied = _list_compiled_providers(own.values(), copying)
-            dependencies, installed = choose_packages(file, imported, (), copying, copied=copied)
+            copied = _list_compiled_providers(own.values()) if may_copy else set()
+            dependencies, installed = choose_packages(file, imported, (), may_copy=may_copy, copied=copied)
         selected = _select_modules(own.values(), locations, installed, selection)
         if not is_in_place:
             for distribution in dependencies.as_files:
@@ -204,7 +207,7 @@ def collect_project(
         modules=frozenset(own),
         file=file,
         imported=imported,
-        copying=copying,
+        may_copy=may_copy,
         installed=installed,
     )
 
@@ -246,10 +249,8 @@ def _select_modules(
     return selected
 
 
-def _list_compiled_providers(modules: Iterable[Module], copying: Copying) -> set[Provider]:
+def _list_compiled_providers(modules: Iterable[Module]) -> set[Provider]:
     """Return what has installed compiled code that no index knows: pip from a directory, or conda without metadata."""
-    if copying is not Copying.IF_USEFUL:
-        return set()
     environment = find_own_environment()
     providers: set[Provider] = set()
     for module in modules:

@@ -26,7 +26,7 @@ from swarm.privacy.names import CREDENTIALS, HIDDEN, KEY, OWN_KEY, is_data_direc
 COMPILED_SUFFIX: Final = ".so"
 _IGNORED: Final = "Git ignores it"
 _COMPILED: Final = "it is compiled"
-_COMPILED_HINT: Final = "From Linux, swarm python sends it with --with-local or --on."
+_COMPILED_HINT: Final = "Only swarm python and the drop-ins send such modules, and only from Linux."
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
 _ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
 _INCLUDE_HINT: Final = "If it has no secrets, add it to Git, or name it in Pool(include=[...])."

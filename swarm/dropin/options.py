@@ -35,11 +35,6 @@ class Options:
     places: tuple[Place, ...] = ()
     grants: tuple[str, ...] = ()
 
-    @property
-    def may_move(self) -> bool:
-        """Whether calls may take another route than with 0.4.0, because an option that it lacked was given."""
-        return bool(self.with_local or self.places)
-
 
 def parse_options(**options: Any) -> Options:
     """Check a drop-in's keyword arguments, or raise ``ConfigurationError``."""

@@ -1,7 +1,4 @@
-"""The adapters for the pools of ``multiprocess``, which pathos and p_tqdm use, and for loky's executors.
-
-Version 0.4.0 left these pools alone, so they use workers only with ``--with-local`` or ``--on``.
-"""
+"""The adapters for the pools of ``multiprocess``, which pathos and p_tqdm use, and for loky's executors."""
 
 from __future__ import annotations
 
@@ -54,7 +51,7 @@ def replace_multiprocess(module: Any) -> None:
             return object.__new__(kind)
         context = kwargs.get("context") or (*args[4:], None)[0] or module.get_context()
         obstacle = _describe_subclass(kind, [standard]) or _find_dill_obstacle(context)
-        return object.__new__(DillPool if _may_move("A pool of multiprocess or pathos", obstacle) else kind)
+        return object.__new__(DillPool if _may_use_workers("A pool of multiprocess or pathos", obstacle) else kind)
 
     standard.__new__ = staticmethod(create)
 
@@ -83,7 +80,7 @@ def replace_loky(module: ModuleType) -> None:
         methods["__init__"](self, *args, **kwargs)
         if is_child() or type(self).__module__ == "joblib.executor":  # see SwarmBackend
             return
-        if not needs_standard_pool({}) and _may_move("An executor of loky", _find_loky_obstacle(self, module)):
+        if not needs_standard_pool({}) and _may_use_workers("An executor of loky", _find_loky_obstacle(self, module)):
             vars(self)[_CALLS] = _LokyCalls(self, functools.partial(create_plain, self._timeout, self._env))
 
     def create_plain(timeout_s: float | None, variables: dict[str, str] | None, size: int) -> Any:
@@ -212,16 +209,11 @@ def _describe_subclass(kind: type, known: list[type]) -> Obstacle | None:
     return None if kind in known else reasons.POOL_SUBCLASS.about(kind.__qualname__, known[0].__name__)
 
 
-def _may_move(subject: str, obstacle: Obstacle | None) -> bool:
-    """Return whether a new pool may use workers. If not, say why, unless the user has not asked for any."""
+def _may_use_workers(subject: str, obstacle: Obstacle | None) -> bool:
+    """Return whether a new pool may use workers. If only an obstacle prevents that, name it."""
     POOLS.count += 1
-    options = parse_options()
-    is_allowed = options.may_move
-    has_workers = choose_placement(options) not in (Placement.HERE, Placement.LOCAL_SWARM)
-    if LAUNCH.is_local or (is_allowed and not has_workers):
+    if LAUNCH.is_local or choose_placement(parse_options()) in (Placement.HERE, Placement.LOCAL_SWARM):
         return False
-    if obstacle is None and not is_allowed:
-        obstacle = reasons.NOT_REQUESTED
     if obstacle is not None:
         NOTICES.add(obstacle.explain(subject))
     return obstacle is None

@@ -208,7 +208,6 @@ LOKY_REDUCERS: Final = Obstacle("pool", "it has its own reducers", "Give the cla
 LOKY_INITIALIZER: Final = Obstacle(
     "pool", "it has an initializer", "Use concurrent.futures.ProcessPoolExecutor instead."
 )
-NOT_REQUESTED: Final = Obstacle("pool", "such pools use workers only with --with-local or --on")
 
 # What a worker's attempt has lacked. See also ``describe_difference``.
 NETWORK: Final = Obstacle(

@@ -32,7 +32,7 @@ _TEXTS: Final = {
     Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
     Kind.SYSTEM_PROGRAM: (
         "needs these from a conda environment that was not sent",
-        "To send it from Linux, add --with-local or --on.",
+        "Only a program on Linux with glibc can send it.",
     ),
     Kind.EXTENSION: (
         "uses compiled modules that its worker cannot load",

@@ -104,8 +104,6 @@ class KindSupport(Response, frozen=True):
     workers: int
     #: The operator allows this requester to send code, whichever kind was asked about.
     may_send_code: bool = False
-    #: The root accepts ``templates`` in this kind's spec, and withholds it from workers that do not know it.
-    has_templates: bool = False
     #: The number of processes of each of the workers, largest first. It is 1 for one that does not report it.
     cores: tuple[int, ...] = ()
     #: Each of the workers as ``ADDRESS/INSTANCE``, if the kind is that of sent code and you may send that.

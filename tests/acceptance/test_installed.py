@@ -4,9 +4,14 @@ import os
 import shutil
 import socket
 
+import pytest
+
+from harness.caller import read_files
 from harness.code_swarm import is_stored
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
 from tests.conda_environment import COMPILED, SITE, add_package, add_python, install_compiled
 
 KEY = "planted-key-in-the-environment"
@@ -36,6 +41,15 @@ with multiprocessing.Pool(2) as pool:
     while len(results) < 2 and time.monotonic() < deadline:
         results.update(pool.map(work, range(24)))
 print(sorted(results))
+"""
+OCR = """
+import multiprocessing, pathlib, subprocess
+
+def read(scan):
+    subprocess.run(["ocr", scan, f"text/{scan.stem}.txt"], check=True)
+
+with multiprocessing.Pool(2) as pool:
+    pool.map(read, sorted(pathlib.Path("scans").iterdir()))
 """
 
 
@@ -147,20 +161,23 @@ with multiprocessing.Pool(2) as pool:
     assert "SIGILL" in messages
 
 
-def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller, lab):
+@pytest.mark.parametrize("command", ["f'factor {n}'", "COMMAND"], ids=["named", "reported"])
+def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller, lab, command):
     add_package(caller.directory / "newer", "coreutils", {"bin/factor": "#!/bin/sh\necho newer"})
-    source = (
-        "import multiprocessing, os\nprint(multiprocessing.Pool(2).map(lambda n: os.popen(f'factor {n}').read(), [6]))"
-    )
+    source = f"""
+import multiprocessing, os
+COMMAND = "factor 6"
+print(multiprocessing.Pool(2).map(lambda n: os.popen({command}).read(), [6]))
+"""
     path = os.pathsep.join([f"{caller.directory}/newer/bin", caller.variables["PATH"]])
 
     done = caller.run_swarm("-c", source, PATH=path)
 
     assert done.stdout == "['newer\\n']\n", done.stderr
-    assert "  factor\nTo send it from Linux, add --with-local or --on." in done.stderr
+    assert "the conda environment newer, with 1 package\n" in done.stderr
 
 
-def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_local(caller, lab):
+def test_the_projects_compiled_module_and_a_program_from_conda_go_while_this_machine_works(caller, lab):
     add_package(caller.directory / "tools", "aligner", {"bin/aligner": "#!/bin/sh\nprintf ACGT"})
     write_files(
         caller.directory, {"study/align.py": UNTIL_HELPED, "study/kernels/__init__.py": "", "study/.gitignore": "*.so"}
@@ -170,10 +187,46 @@ def test_the_projects_compiled_module_and_a_program_from_conda_go_only_with_loca
 
     done = caller.run_swarm("--with-local", "study/align.py", PATH=path, **caller.await_workers())
     plan = caller.run_swarm("--dry-run", "study/align.py", PATH=path)
-    fuller_plan = caller.run_swarm("--dry-run", "--with-local", "study/align.py", PATH=path)
 
     expected = sorted(("ACGTkernels._speedups", host) for host in ("sandbox", socket.gethostname()))
     assert done.stdout == f"{expected}\n", done.stderr
     assert "the conda environment tools, with 1 package\n" in done.stderr
-    assert "which is not sent, because it is compiled" in plan.stdout
-    assert f"one of their programs:\n  {caller.directory}/tools (" in fuller_plan.stdout
+    assert f"study/kernels/{os.path.basename(COMPILED)}\n" in plan.stdout
+    assert f"one of their programs:\n  {caller.directory}/tools (" in plan.stdout
+
+
+def test_a_pool_of_multiprocess_and_the_projects_compiled_module_need_no_option(caller, lab):
+    caller.create_environment("multiprocess", "dill")
+    source = """
+import multiprocess, socket
+from kernels import _speedups
+with multiprocess.Pool(2) as pool:
+    print(pool.map(lambda _: (_speedups.__name__, socket.gethostname()), [0]))
+"""
+    write_files(caller.directory, {"study/main.py": source, "study/kernels/__init__.py": ""})
+    shutil.copy(COMPILED, caller.directory / "study/kernels")
+
+    done = caller.run_swarm("study/main.py")
+
+    assert done.stdout == "[('kernels._speedups', 'sandbox')]\n", done.stderr
+
+
+@pytest.mark.usefixtures("needs_sandbox")
+def test_a_paid_job_gets_a_program_from_conda_before_its_first_call(caller, scene, hardhat, tmp_path):
+    add_package(caller.directory / "tools", "ocr", {"bin/ocr": '#!/bin/sh\ntr a-z A-Z < "$1" > "$2"'})
+    write_files(caller.directory, {"ocr.py": OCR} | {f"scans/{name}.png": name for name in "abc"})
+    (caller.directory / "text").mkdir()
+    path = os.pathsep.join([f"{caller.directory}/tools/bin", caller.variables["PATH"]])
+    with paying_on(hardhat, tmp_path) as paid:
+        root = scene.root(*paid.options)
+        assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
+        scene.worker(root, "--p2p", "off", "--accept-code", name="attic", env={"PATH": "/usr/bin:/bin"})
+        login = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+        options = ("--read", "scans", "--files", "text", "--reward", f"{REWARD}wei")
+
+        done = caller.run_swarm(*options, "ocr.py", PATH=path, **login)
+
+        assert done.returncode == 0, done.stderr
+        assert read_files(caller.directory, "text") == {f"text/{name}.txt": name.upper().encode() for name in "abc"}
+        (job,) = root.api.call("GET", "/v1/jobs").ok()["items"]
+        assert [task["status"] for task in root.api.tasks_of(job["id"])] == ["completed"] * 3

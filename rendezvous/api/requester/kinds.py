@@ -44,7 +44,6 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
     return KindSupport(
         workers=len(workers),
         may_send_code=owner in senders,
-        has_templates=kind == "crawl-page",
         cores=tuple(sorted(cores, reverse=True)),
         instances=tuple(f"{worker.ref.address}/{worker.ref.instance}" for worker in named),
         trusted_addresses=trusted,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from swarm.api.results import Result
-from swarm.code.copying import Copying, choose_copying
+from swarm.code.conda import find_program_environment
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
@@ -143,7 +143,6 @@ class OtherMachines(SharedSwarm):
         self.hash_seed: Final = pool.recorder.runs.hash_seed
         self.layout = add_empty_directories(pool.layout) if self.is_sharing else pool.layout
         self._labels: tuple[str, ...] = (_PYTHON_LABEL, LAYOUT_LABEL) if self.layout.shared else (_PYTHON_LABEL,)
-        self._copying: Final = choose_copying(may_move=options.may_move)
         self._trusts_workers: Final = self.job_options.trusted_only or bool(options.places)
         self._named_variables: Final = options.variables
         self._secrets = SecretCheck(options.variables)
@@ -151,6 +150,8 @@ class OtherMachines(SharedSwarm):
         #: The words of the bundle's modules.
         self._words: set[str] | None = None
         self._modules: Final[set[str]] = set()
+        #: The programs that have been looked up for the bundle.
+        self._programs: set[str] = set()
         self._code: tuple[Project, Bundle] | None = None
         self._relay: OutputRelay | None = None
         self._succession = Succession()
@@ -340,6 +341,7 @@ class OtherMachines(SharedSwarm):
             if self._imitates_fork:
                 project = restore_imported(project)
             self._words = None
+            self._programs = set()
             upload = functools.partial(run.client.upload_input, run.job)
             self._code = project, Bundle(name, project, upload, NOTICES, functools.partial(self._prepare, run))
         for module in () if self.is_in_place else sorted(new & state.own_modules):
@@ -349,6 +351,7 @@ class OtherMachines(SharedSwarm):
         if self._relay is None:
             self._relay = OutputRelay(run.client, run.job)
         bundle = self._code[1]
+        self._add_environments(bundle, state.programs)
         code = SentCode(
             bundle=bundle.ref,
             location=RUNNER,
@@ -389,11 +392,17 @@ class OtherMachines(SharedSwarm):
                 script if script.is_file() else None,
                 functools.partial(is_shared, self.layout),
                 is_in_place=self.is_in_place,
-                copying=Copying.NEVER if self.is_in_place else self._copying,
+                sends_compiled=True,
             )
         except OSError as exc:
             raise ConfigurationError(f"the code cannot be read: {exc}") from exc
         return attrs.evolve(project.add_layout(adapt_to_workers(self.layout)), trusts_workers=self._trusts_workers)
+
+    def _add_environments(self, bundle: Bundle, programs: set[str]) -> None:
+        """Add the conda environments of some programs, so that no call has to miss one first."""
+        if bundle.project.may_copy and bundle.project.layout is not None:
+            bundle.add_packages(set(filter(None, map(find_program_environment, programs - self._programs))))
+            self._programs |= programs
 
     def _prepare(self, run: Run, project: Project) -> Project:
         """Upload the packages that travel as they are installed, if a worker can run compiled files."""

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from swarm.code.conda import CondaEnvironment
-from swarm.code.copying import Copying, choose_copying
 from swarm.code.installed import Installed
 from swarm.code.packing import Project, collect_project
 from swarm.content.layout import Layout
@@ -62,9 +61,7 @@ def _describe(options: Options) -> Iterator[str]:
     layout = build_layout(options.files, options.read)
     names = sorted(set(list_imported_names(main, ast.walk(main.parse()))))
     locations = [Location(name, "") for name in names]
-    project = collect_project(
-        locations, (), main.file, partial(is_shared, layout), copying=choose_copying(may_move=options.may_move)
-    )
+    project = collect_project(locations, (), main.file, partial(is_shared, layout), sends_compiled=True)
     yield from _describe_code(main, project)
     if layout.shared or not any(map(find_added_host, options.places)):
         yield from _describe_paths(layout)
@@ -92,7 +89,7 @@ def _describe_code(main: Module, project: Project) -> Iterator[str]:
         yield _list(f"Installed files ({size}), from:", list(installed.describe()))
         yield from list_notices(installed, sys.maxsize)
     others = [prefix for prefix in list_prefixes() if prefix not in installed.names]
-    if others and project.copying is Copying.IF_USEFUL:
+    if others and project.may_copy:
         heading = "Conda environments that are sent if calls run one of their programs:"
         sizes = (measure_packages(Installed(frozenset([CondaEnvironment(one)])).packages) for one in others)
         yield _list(heading, [f"{one} ({format_bytes(size)})" for one, size in zip(others, sizes, strict=True)])

@@ -66,6 +66,9 @@ _GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GL
 _OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
 #: A variable in a query of pandas.
 _QUERY_VARIABLE: Final = re.compile(r"(?<!\w)@(\w+)")
+_PROCESS_STARTERS: Final = frozenset({"subprocess", "Popen", "check_call", "check_output", "popen", "system"})
+#: The first word of a string, in its ``repr``.
+_FIRST_WORD: Final = re.compile(r"""['"]([\w./+-]+)[ '"]""")
 _ATTRIBUTE_LOOKUPS: Final = frozenset({"getattr", "vars", "__dict__"})
 #: Beyond this, the pickle of a class or a function has data rather than code.
 _MAX_DEFINITION_BYTES: Final = 1_000_000
@@ -105,6 +108,7 @@ class State:
         own_modules: Those of them that belong to the program.
         names: The names that occur in the program's code among them.
         words: Its words, in capitals, including those in strings.
+        programs: The first words of the strings in its functions that start processes. Some may name programs.
         fingerprints: The digest of each value that they use, by its description.
         sharing: The objects that those values have in common.
         generators: The globals among those that generate random numbers.
@@ -136,6 +140,7 @@ class State:
         self.own_modules: Final = {MAIN}
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
+        self.programs: Final[set[str]] = set()
         self.fingerprints: Final[dict[str, bytes]] = {}
         self.sharing: Final = Sharing(self.snapshot)
         self.generators: Final[set[str]] = set()
@@ -637,6 +642,8 @@ class State:
             elif isinstance(constant, str | bytes | tuple | frozenset):
                 texts.append(repr(constant))
         self.words.update(list_words(" ".join(texts)))
+        if not _PROCESS_STARTERS.isdisjoint(code.co_names):
+            self.programs.update(_FIRST_WORD.findall(" ".join(texts)))
 
     def _add_quoted(self) -> None:
         """Add the types that quoted annotations name. A word in one may also be the name of data, such as a secret."""

@@ -7,7 +7,6 @@ import pytest
 
 from harness.package_index import write_files
 from swarm.code.conda import CondaEnvironment, find_environment
-from swarm.code.copying import Copying
 from swarm.code.installed import Installed
 from swarm.errors import ConfigurationError
 from swarm.functions.conda_packages import list_versions
@@ -89,7 +88,7 @@ def test_a_variable_of_activation_stays_if_it_was_removed_or_may_be_secret(
 def test_only_a_trusted_workers_report_adds_a_private_package(project, tmp_path):
     environment = CondaEnvironment(f"{tmp_path}/env")
     add_package(tmp_path / "env", "mafft", {"bin/mafft": ""})
-    bundle = attrs.evolve(collect(project, {"job.py": ""}), copying=Copying.IF_USEFUL)
+    bundle = attrs.evolve(collect(project, {"job.py": ""}), may_copy=True)
     assert environment.name in bundle.add_optional([environment]).package_names
 
     add_package(tmp_path / "env", "assay", {"bin/assay": ""}, channel="our-lab")
@@ -98,3 +97,16 @@ def test_only_a_trusted_workers_report_adds_a_private_package(project, tmp_path)
     with pytest.raises(ConfigurationError, match="assay may be private"):
         bundle.add_optional([environment])
     assert environment.name in attrs.evolve(bundle, trusts_workers=True).add_optional([environment]).package_names
+
+
+def test_a_secret_that_was_added_to_a_file_of_a_package_stays(tmp_path):
+    key = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64
+    add_package(tmp_path, "client", {"etc/client.ini": "", "etc/other.ini": "", "share/sample.pem": key})
+    for name, text in (("client.ini", key), ("other.ini", "verbose = 1")):
+        (tmp_path / "etc" / name).write_text(text)
+        os.utime(tmp_path / "etc" / name, (2**32, 2**32))
+
+    installed = Installed(frozenset([CondaEnvironment(str(tmp_path))]))
+
+    assert installed.paths == {f"{tmp_path}/{path}" for path in ("conda-meta", "etc/other.ini", "share/sample.pem")}
+    assert installed.decide_files() == {tmp_path / "etc/client.ini": (False, "it looks like a key")}

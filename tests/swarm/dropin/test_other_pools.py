@@ -72,10 +72,9 @@ def run(tmp_path):
 @pytest.mark.parametrize(
     ("source", "library"), [(MULTIPROCESS, "multiprocess"), (LOKY, "joblib")], ids=["dill", "loky"]
 )
-def test_a_pool_is_replaced_only_on_request_and_keeps_its_rules(run, source, library):
-    (*expected, module), messages = run(source)
+def test_a_pool_is_replaced_and_keeps_its_rules(run, source, library):
+    (*expected, module), messages = run(source, "--local")
     assert module.startswith(library)
-    assert "only with --with-local or --on" in messages
     assert NO_POOL not in messages
     (*found, module), messages = run(source, "--with-local")
     assert (found, module.startswith("swarm")) == (expected, True)
