@@ -52,14 +52,6 @@ class Ignores:
                 return True
         return any(self._match(directory, path) for directory in path.parents if directory.is_relative_to(top))
 
-    def matches_ignore_file(self, path: Path) -> bool:
-        """Return whether the nearest ignore file that mentions a path excludes it, which was the rule of 0.3.0."""
-        for directory in _list_parents(path):
-            verdict = self._match(directory, path)
-            if verdict is not None:
-                return verdict
-        return False
-
     def _find_top(self, path: Path, root: Path) -> Path:
         """Return a path's repository, or else the outermost directory whose rules do not exclude the whole project."""
         top = path.parent

@@ -14,6 +14,7 @@ from swarm.code.bundle import MAX_BUNDLE_BYTES
 from swarm.code.ignores import Ignores
 from swarm.content.trees import measure_member
 from swarm.errors import ConfigurationError
+from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.sizes import format_bytes
@@ -21,15 +22,13 @@ from swarm.functions.distributions import Distribution
 from swarm.functions.imports import Module
 from swarm.privacy.files import Decision, decide_file, describe_decisions
 from swarm.privacy.known import list_secrets
-from swarm.privacy.names import CREDENTIALS, HIDDEN, KEY, OWN_KEY, is_data_directory
+from swarm.privacy.names import CREDENTIALS, HIDDEN, OWN_KEY, is_data_directory
 
 COMPILED_SUFFIX: Final = ".so"
 _IGNORED: Final = "Git ignores it"
 _COMPILED: Final = "it is compiled"
-_COMPILED_HINT: Final = "Only swarm python and the drop-ins send such modules, and only from Linux."
+_ARCHIVED: Final = "it is in an archive"
 _PUT_HINT: Final = "pass a file to a call with pool.put(path), or a setting as an argument"
-_ARGUMENT_HINT: Final = "Import it in the main block, and pass its values as arguments."
-_INCLUDE_HINT: Final = "If it has no secrets, add it to Git, or name it in Pool(include=[...])."
 #: The modules that build tools write, such as setuptools-scm and protoc.
 _GENERATED: Final = re.compile(r"(_+(\w+_)?)?version_*\.py|\w+_pb2(_grpc)?\.py")
 _METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.txt", "top_level.txt")
@@ -38,7 +37,7 @@ _METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.
 class Selection:
     """The files of a bundle.
 
-    Hidden files, keys and ignored files stay behind. Released programs need the exceptions in ``_check_named``.
+    Hidden files, keys, credentials and ignored files stay behind, unless the user names each by itself.
 
     Args:
         is_shared: Returns whether a path is sent anyway, as one of a drop-in's shared files.
@@ -68,7 +67,7 @@ class Selection:
             if file in sent:
                 continue
             if file in self._imported:
-                hint = {_IGNORED: _INCLUDE_HINT, _COMPILED: _COMPILED_HINT}.get(reason, _ARGUMENT_HINT)
+                hint = _advise(file, reason)
                 yield f"The code imports {show_path(file)}, which is not sent, because {reason}.\n{hint}"
             else:
                 decisions[file] = Decision(False, reason)
@@ -77,15 +76,16 @@ class Selection:
     def add_module(self, module: Module, *, is_required: bool) -> None:
         """Add a module. A package is added whole, because it may import its modules by computed names."""
         if not module.file.is_file():
-            reason: str | None = "it is in an archive"
+            reason: str | None = _ARCHIVED
         elif module.file.suffix in (COMPILED_SUFFIX, ".pyd", ".pyc") and module.file.suffix not in self._suffixes:
             reason = _COMPILED
         elif self.files.get(module.path) == module.file:
             reason = None
         else:
-            reason = self._check_named(module.file, module.root)
+            reason = self._check(module.file, module.root)
         if reason is not None and is_required:
-            raise ConfigurationError(f"the function's module {module.file} cannot be sent, because {reason}")
+            message = f"the function's module {module.file} cannot be sent, because {reason}"
+            raise ConfigurationError(message, hint=_advise(module.file, reason))
         if reason is not None:
             self._imported.add(module.file)
             self._left_out[module.file] = reason
@@ -105,7 +105,7 @@ class Selection:
         root = next((root for root in roots if source.is_relative_to(root)), None)
         if root is None:
             raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
-        reason = self._check_named(source, root)
+        reason = self._check(source, root)
         if reason is not None and source.is_file():  # the user has named it by itself
             self._doubtful[source] = reason
         elif reason is not None:
@@ -117,10 +117,10 @@ class Selection:
         """Add the files that a distribution has installed, and its metadata."""
         root = distribution.directory.parent
         for path in map(Path, distribution.list_files()):
-            if reason := self._check(root / path, root):
+            reason = self._check(root / path, root)
+            is_published_module = path.suffix == ".py" and not distribution.is_from_source
+            if reason and not (reason == CREDENTIALS and is_published_module):
                 self._left_out[root / path] = reason
-            elif is_credential_name(path.name) and (distribution.is_from_source or path.suffix != ".py"):
-                self._left_out[root / path] = CREDENTIALS
             elif (root / path).is_file():
                 self._add(path, root / path, root if distribution.is_from_source else None)
         self.add_metadata(distribution)
@@ -153,36 +153,18 @@ class Selection:
             return _IGNORED
         return None
 
-    def _check_named(self, path: Path, root: Path) -> str | None:
-        """Check a file that the program imports or includes by name. If 0.3.0 sent it, it only causes a warning."""
-        reason = self._check(path, root)
-        is_module_with_key = reason in (KEY, OWN_KEY) and path.suffix == ".py"
-        if reason is None or not (reason == _IGNORED or is_module_with_key):
-            return reason
-        for one in (path, path.resolve()):
-            if self._ignores.matches_ignore_file(one) and self._ignores.is_ignored(one, root):
-                return reason
-        self._doubtful[path] = reason
-        return None
-
-    def _check_member(self, path: Path, root: Path) -> str | None:
-        reason = self._check(path, root)
-        if reason == _IGNORED and path.parent in self._doubtful:  # it is ignored with a directory that is sent
-            return self._check_named(path, root)
-        return reason
-
     def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
         for path in sorted(directory.iterdir()):
             if path.name == "__pycache__" or (is_source and not _may_be_module(path, self._suffixes)):
                 continue
             if not path.is_file() and (path.is_symlink() or not path.is_dir()):
                 self._left_out[path] = "it is not a regular file or directory"
-            elif reason := self._check_member(path, root):
+            elif reason := self._check(path, root):
                 self._left_out[path] = reason
+            elif path.is_dir() and is_credential_name(path.name):
+                self._left_out[path] = CREDENTIALS
             elif path.is_dir():
                 yield from self._walk(path, root, is_source=is_source)
-            elif is_source and is_credential_name(path.name):
-                self._left_out[path] = CREDENTIALS
             else:
                 yield path
 
@@ -203,6 +185,19 @@ class Selection:
             self._doubtful.setdefault(source, CREDENTIALS)
         if not source.resolve().is_relative_to(root.resolve()):
             self._doubtful.setdefault(source, f"it links to {source.resolve()}")
+
+
+def _advise(module: Path, reason: str) -> str:
+    """Say how to send a module that stays behind."""
+    if reason == _COMPILED:
+        return "Only swarm python and the drop-ins send such modules, and only from Linux."
+    if reason == _ARCHIVED:
+        return "Unpack the archive."
+    path = show_path(module)
+    return (
+        "To let the workers' owners read it, use:\n"
+        f"  swarm python --read {shell.quote(path)}, or Pool(include=[{path!r}])"
+    )
 
 
 def _is_hidden(path: Path, root: Path) -> bool:

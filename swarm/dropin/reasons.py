@@ -125,7 +125,7 @@ PROCESS_NAME: Final = Obstacle(
 )
 EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})", "Start the program again.")
 UNSENT_MODULE: Final = Obstacle(
-    USED, "a module that is not sent ({})", "To see what is sent, use: swarm python --dry-run"
+    USED, "a module that is not sent ({})", "To see why, and how to send it, use: swarm python --dry-run"
 )
 UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
 SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _USE_ARGUMENT)

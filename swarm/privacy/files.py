@@ -55,7 +55,7 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
         if search.OWN_KEY.search(window):
             return Decision(is_named, names.OWN_KEY)
     if is_credential_name(path.name) or names.is_password_store(str(path)):
-        return Decision(True, names.CREDENTIALS)  # earlier releases sent it from a directory that the user has named
+        return Decision(is_named, names.CREDENTIALS)
     if finding := next(_search_file(path, text, known), None):
         return Decision(True, f"it has {finding}")
     return Decision(True, names.check_private(path.name) if is_named else None)

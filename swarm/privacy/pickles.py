@@ -11,8 +11,8 @@ from swarm.errors import ConfigurationError
 from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import has_private_key
 from swarm.privacy.known import MIN_SECRET_CHARS, list_secret_variables, list_secrets, list_settings
-from swarm.privacy.search import list_items, search_data
-from swarm.privacy.values import has_suspect_name, is_doubtful, may_be_secret
+from swarm.privacy.search import OWN_KEY, list_items, search_data
+from swarm.privacy.values import has_suspect_name, is_doubtful, is_likely_secret, may_be_secret
 
 #: A text that only quotes a key's header goes on with a few characters and an ellipsis, or with prose.
 _WHOLE_KEY: Final = compile_lazily(
@@ -24,7 +24,7 @@ _WHOLE_KEY: Final = compile_lazily(
 
 
 class SecretCheck:
-    """The search of pickles. A certain match is refused, unless 0.4.0 sent it, and any other gets a warning.
+    """The search of pickles. A certain match is refused, and any other gets a warning.
 
     Args:
         allowed: The variables that the caller has named.
@@ -41,6 +41,14 @@ class SecretCheck:
             if has_suspect_name(one.name)
             and may_be_secret(one.name, one.value)
             and os.fsencode(one.value) not in self._known
+        ]
+        #: The values in private files whose names announce a secret.
+        self._passwords: Final = [
+            one
+            for one in list_settings()
+            if one.name not in allowed
+            and is_likely_secret(one.name, one.value)
+            and os.fsencode(one.value) in self._known
         ]
         #: The name of each secret variable by its value, and the names of the doubtful ones.
         self._variables: Final[dict[bytes, str]] = {}
@@ -65,16 +73,16 @@ class SecretCheck:
         findings = []
         for name in self._list_variables(data):
             if name not in self._doubtful:
-                raise ConfigurationError(
-                    f"{subject} has the value of the secret variable {name}, so it was not sent",
-                    hint=f"to let the workers' owners see it, use swarm python --env {name}, or env=[{name!r}]",
-                )
+                raise _refuse(f"{subject} has the value of the secret variable {name}", name)
             findings.append(f"the value of {name}")
+        for one in self._passwords:
+            if os.fsencode(one.value) in data:
+                raise _refuse(f"{subject} has the value of {one.name} in {one.file.name}", one.name)
         findings += search_data(data, self._known)
         findings += self._list_fields(data)
-        if findings and _WHOLE_KEY.search(data) and has_private_key(data):
+        if findings and (OWN_KEY.search(data) or (_WHOLE_KEY.search(data) and has_private_key(data))):
             raise ConfigurationError(
-                f"{subject} has a private key, so it was not sent",
+                f"{subject} has a private key or a key of the swarm, so it was not sent",
                 hint="to let the workers' owners see it, read it from a variable, and name that with --env or env=",
             )
         return findings
@@ -95,6 +103,11 @@ class SecretCheck:
 
     def _list_variables(self, data: bytes) -> list[str]:
         return [name for value, name in self._variables.items() if value in data and _is_whole(value, data)]
+
+
+def _refuse(cause: str, name: str) -> ConfigurationError:
+    hint = f"to let the workers' owners see it, use swarm python --env {name}, or env=[{name!r}]"
+    return ConfigurationError(f"{cause}, so it was not sent", hint=hint)
 
 
 def _is_whole(value: bytes, data: bytes) -> bool:

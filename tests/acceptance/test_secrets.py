@@ -53,7 +53,7 @@ print(multiprocessing.Pool().map(work, range(2)))
         "the top level of the script: a URL with a password, a value for SMTP_PASSWORD",
         "looked for private files, which stay on this machine: app/.env",
         "app/helper.py: it has a value for API_KEY",
-        "app/data/rclone.conf: it may have credentials",
+        "app/data/profile.json: it has a key of the swarm app/data/rclone.conf: it may have credentials",
         "not sent: app/data/.gitignore: it is hidden app/data/profile.json: it has a key of the swarm",
     ):
         assert notice in messages
@@ -140,6 +140,35 @@ os._exit(7)
     assert "Waiting for a worker" in process.stderr.readline()
     process.communicate("\n", TEST_TIMEOUT_S)
     assert process.returncode == 7
+
+
+def test_a_global_with_a_password_from_a_private_file_stays_unless_it_is_named(caller, lab):
+    source = """
+settings = dict(line.split("=") for line in open(DOTENV).read().split() if line.startswith("DB_"))
+def work(): return len(settings)
+print(multiprocessing.Pool(2).apply(work))
+"""
+    program = START.replace("os.environ.update(", "(") + source  # like pydantic-settings, it sets no variable
+    write_files(caller.directory, {"app/main.py": program})
+
+    messages, functions = caller.compare("app/main.py")
+
+    assert not functions
+    assert "the global settings has the value of DB_PW in .env, so it was not sent" in " ".join(messages.split())
+    assert "swarm python --env DB_PW" in " ".join(messages.split())
+    assert caller.compare("app/main.py", options=["--env", "DB_PW"])[1] == {"main.work"}
+
+
+def test_a_module_with_a_key_is_sent_only_if_it_is_named(caller, lab):
+    key = "-----BEGIN EC " + "PRIVATE KEY-----\n" + "A" * 64
+    write_files(caller.directory, {"app/signing.py": f"def sign(): return len({key!r}[1:].strip())"})
+    source = "import signing\nprint(multiprocessing.Pool(2).apply(signing.sign))"
+
+    messages, functions = compare(caller, source)
+
+    assert not functions
+    assert "swarm python --read app/signing.py" in messages
+    assert compare(caller, source, "--read", "app/signing.py")[1] == {"signing.sign"}
 
 
 def test_a_later_call_may_name_a_variable(caller, lab):

@@ -100,7 +100,7 @@ def _has_key(path: Path) -> bool:
 
 @functools.cache
 def _may_send_tree(root: str) -> bool:
-    """Return False if sharing a path would send a password store, which gets only a warning there."""
+    """Return False for a path that is too large, or that has a password store, and so is probably personal."""
     if Path.home().is_relative_to(root) or not _may_send(Path(root)):
         return False
     files = list(itertools.islice(_iter_shared(root), _MAX_EXAMINED + 1))

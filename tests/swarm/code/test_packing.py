@@ -74,6 +74,8 @@ def test_ignored_modules_are_reported_and_not_sent(project):
         (".env", "it is hidden"),
         ("prod.env", "it looks like a key"),
         ("id_ed25519", "it looks like a key"),
+        ("credentials.json", "it may have credentials"),
+        ("passwords.csv", "it may have credentials"),
         ("raw.tmp", "Git ignores it"),
         ("innocent.txt", "it is hidden"),
     ],
@@ -141,7 +143,7 @@ def test_files_in_hidden_directories_are_not_sent(project):
 def test_ignored_files_are_those_that_git_ignores(project, seed):
     rng = random.Random(seed)
     directories = ["", "a/", "b/", "a/b/", "a/prod/", "b/prod/", "a/b/my dir/"]
-    names = ["token.json", "x.txt", "y.txt", "#z", "é.csv", ":colon"]
+    names = ["table.json", "x.txt", "y.txt", "#z", "é.csv", ":colon"]
     patterns = [*names, "*.txt", "*", "a", "b/", "prod/", "/b", "**/prod/*", "a/**", "[xy].*", "\\#z", "my dir", "*/"]
 
     def choose_rules():
@@ -164,13 +166,13 @@ def test_a_negated_directory_does_not_expose_its_ignored_files(project, monkeypa
         git(project, "init")
     if place == "no git":
         monkeypatch.setenv("PATH", str(project))
-    rules = {"../.gitignore": "*", ".gitignore": "token.json", "conf/.gitignore": "!prod/"}
-    bundle = collect(project, {"job.py": "", "conf/prod/token.json": "", "conf/prod/a.json": "", **rules}, "conf")
+    rules = {"../.gitignore": "*", ".gitignore": "table.json", "conf/.gitignore": "!prod/"}
+    bundle = collect(project, {"job.py": "", "conf/prod/table.json": "", "conf/prod/a.json": "", **rules}, "conf")
     assert list_paths(bundle) == ["conf/prod/a.json", "job.py"]
 
 
 @pytest.mark.git
-def test_private_modules_are_sent_only_if_they_are_imported(project):
+def test_private_modules_are_sent_only_if_they_are_named(project):
     private = {"app/signing.py": f"KEY = {KEY!r}", "app/settings_local.py": "", "app/secrets.py": ""}
     files = {"job.py": "import app", "app/__init__.py": 'HEADER = "-----BEGIN PRIVATE KEY-----\\n"'}
     bundle = collect(project, files | private | {"../config/git/ignore": "*_local.py"})
@@ -180,8 +182,22 @@ def test_private_modules_are_sent_only_if_they_are_imported(project):
     )
     assert (list_paths(bundle), bundle.warnings) == (sorted(files), ("These files are not sent:" + reasons,))
     bundle = collect(project, {"job.py": "from app import signing, settings_local, secrets"})
+    assert list_paths(bundle) == sorted(files)
+    assert (
+        "The code imports app/signing.py, which is not sent, because it looks like a key.\n"
+        "To let the workers' owners read it, use:\n"
+        "  swarm python --read app/signing.py, or Pool(include=['app/signing.py'])"
+    ) in bundle.warnings
+    bundle = collect(project, {}, *private)
     assert list_paths(bundle) == sorted(files | private)
     assert bundle.warnings == ("These files are sent, and workers' owners can read them:" + reasons,)
+
+
+def test_a_function_whose_module_has_a_key_is_refused_unless_that_is_included(project):
+    with pytest.raises(ConfigurationError, match="cannot be sent, because it looks like a key") as error:
+        collect(project, {"job.py": f"KEY = {KEY!r}"})
+    assert "Pool(include=['job.py'])" in error.value.hint
+    assert list_paths(collect(project, {}, "job.py")) == ["job.py"]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
@@ -225,9 +241,10 @@ def test_links_and_global_rules_count_in_another_users_repository(project, monke
     (project / "private").symlink_to(project.parent / "vault")
     files = dict.fromkeys(("../vault/__init__.py", "app/__init__.py", "app/_conversion.py", "data/a/b.csv"), "")
     rules = {".gitignore": "private", "../config/git/ignore": "_conversion.py\ndata/"}
-    bundle = collect(project, {"job.py": "import app, private", **files, **rules}, "data")
-    assert list_paths(bundle) == ["app/__init__.py", "data/a/b.csv", "job.py"]
-    assert "data/a/b.csv: Git ignores it" in bundle.warnings[-1]
+    bundle = collect(project, {"job.py": "import app, private", **files, **rules})
+    assert list_paths(bundle) == ["app/__init__.py", "job.py"]
+    with pytest.raises(ConfigurationError, match="data cannot be included, because Git ignores it"):
+        collect(project, {}, "data")
 
 
 def test_secrets_are_found_beside_a_virtual_environment_and_by_their_directory(project):

@@ -120,6 +120,11 @@ def test_the_value_of_a_secret_variable_is_refused_unless_it_is_named(monkeypatc
     assert SecretCheck([name]).check(pickle.dumps([value]), "a row") == []
 
 
+def test_a_key_of_the_swarm_is_refused():
+    with pytest.raises(ConfigurationError, match="a key of the swarm"):
+        SecretCheck(()).check(pickle.dumps(["srq_" + (RANDOM * 3)[:43]]), "a row")
+
+
 def test_a_quoted_header_gets_a_warning_and_a_key_is_refused():
     assert SecretCheck(()).check(pickle.dumps(f"Help!\n{HEADER}MIIEexample...\n"), "a post")
     for body in (
