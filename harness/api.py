@@ -33,13 +33,14 @@ from rendezvous.directory import open_directory
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
+from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.model import Role
 from swarm.protocol.signing import enrolment_digest, peer_id_from_seed, sign_enrolment
 from swarm.wire import Hello, NewTask, encode
 
-HELLO = Hello(version="0.1.0", kinds={"noop": "1", "fetch": "1"}, slots=8, has_optional_urls=True)
+HELLO = Hello(version=__version__, kinds={"noop": "1", "fetch": "1"}, slots=8)
 
 
 @attrs.frozen(kw_only=True)

@@ -441,7 +441,6 @@ class RootSettings:
         many=True,
     )
     log_level: str = setting("minimum log level", default="info", parse=choice("debug", "info", "warning", "error"))
-    lazy_dashboard: bool = setting("ignored; earlier releases pass it", default=False, parse=switch, hidden=True)
     local: bool = setting(
         "run only while a program is connected to the socket on stdin", default=False, parse=switch, hidden=True
     )

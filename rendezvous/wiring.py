@@ -42,6 +42,7 @@ from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer, get_no_price
 from rendezvous.api.sockets import add_public_address
 from rendezvous.api.stalls import update_stall_alerts
+from rendezvous.api.versions import update_refusal_alert
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
@@ -107,9 +108,7 @@ def describe_peer(
             return None
         addrs = add_public_address(peer.addrs, public_url)
         # Uploads always go through the root's authenticated RPC, so Kubo's own port is never exposed.
-        return PeerSettings(
-            id=charter.peer_id, addrs=addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed, relay=True
-        )
+        return PeerSettings(id=charter.peer_id, addrs=addrs, ipfs=ipfs, topic=charter.topic, closed=peer.is_closed)
 
     return settings
 
@@ -443,6 +442,7 @@ async def save_workers_periodically(server: ApiServer) -> None:
     while True:
         await asyncio.sleep(SAVE_INTERVAL_S)
         update_stall_alerts(server)
+        update_refusal_alert(server)
         await update_fault_alerts(server)
         await save_workers(server)
         await sync_trusted_workers(server)

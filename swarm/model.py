@@ -334,7 +334,7 @@ class RefusalCode(enum.StrEnum):
     CHALLENGE_USED = "challenge_used"
     #: A signature is invalid or covers the wrong data.
     SIGNATURE_INVALID = "signature_invalid"
-    #: The worker's version is incompatible with the root's. The message says which one to upgrade.
+    #: The root does not admit this worker's or client's version. The message says which side to upgrade.
     VERSION_UNSUPPORTED = "version_unsupported"
     #: The client has sent too many requests to the root. Retry later.
     RATE_LIMITED = "rate_limited"

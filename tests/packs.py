@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sqlite3
 from contextlib import closing
 from pathlib import Path
 from random import Random
@@ -9,7 +10,14 @@ from random import Random
 from swarm.content.cid import raw_cid
 from swarm.storage.legacy_blocks import SMALL_FILE
 from swarm.storage.packs import decode_records
-from swarm.storage.small_blocks import SmallBlocks
+
+SMALL_SCHEMA = """
+PRAGMA page_size=16384; PRAGMA auto_vacuum=INCREMENTAL; PRAGMA journal_mode=WAL; PRAGMA user_version=1;
+CREATE TABLE blocks (
+    n INTEGER PRIMARY KEY, cid TEXT NOT NULL UNIQUE, put_at REAL NOT NULL,
+    size_bytes INTEGER NOT NULL, data BLOB NOT NULL
+);
+"""
 
 
 def corrupt_block(directory: Path, cid: str) -> None:
@@ -27,6 +35,8 @@ def write_legacy_blocks(directory: Path) -> dict[str, bytes]:
     for cid, data in blocks[:10]:
         (directory / cid[-3:-1]).mkdir(parents=True, exist_ok=True)
         (directory / cid[-3:-1] / cid).write_bytes(data)
-    with closing(SmallBlocks(directory / SMALL_FILE, sync=False)) as small:
-        small.put(blocks[5:], at=0)
+    with closing(sqlite3.connect(directory / SMALL_FILE)) as small, small:
+        small.executescript(SMALL_SCHEMA)
+        rows = [(cid, len(data), data) for cid, data in blocks[5:]]
+        small.executemany("INSERT INTO blocks (cid, put_at, size_bytes, data) VALUES (?, 0, ?, ?)", rows)
     return dict(blocks)

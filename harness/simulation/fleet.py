@@ -25,6 +25,7 @@ from harness.simulation.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, Submit
 from rendezvous.ledger.settings import LedgerSettings
+from swarm import __version__
 from swarm.model import TaskId, Transition
 from swarm.wire import Announcement, Hello
 
@@ -127,7 +128,7 @@ class Fleet:
             roots=(self.root,),
             rng=self.rng,
             counts=Counter(),
-            hello=Hello(version="0.6.0", kinds={"noop": "1", "scrape": "1"}, slots=slots),
+            hello=Hello(version=__version__, kinds={"noop": "1", "scrape": "1"}, slots=slots),
             lies=lies,
             eternal=eternal,
         )

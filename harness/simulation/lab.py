@@ -24,6 +24,7 @@ from harness.simulation.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.settings import LedgerSettings
+from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.model import JobId, Reason, TaskId
@@ -147,7 +148,7 @@ class Lab(Fleet):
             roots=(self.root,),
             rng=self.rng,
             counts=Counter(),
-            hello=Hello(version="0.1.0", kinds=KINDS, slots=MAX_SLOTS, resources=Resources(slots)),
+            hello=Hello(version=__version__, kinds=KINDS, slots=MAX_SLOTS, resources=Resources(slots)),
             concurrency=Concurrency(requests=MAX_SLOTS, processes=slots),
             spans=self.spans,
         )

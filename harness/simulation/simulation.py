@@ -35,6 +35,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SetHostPace
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.egress import prefix_of
+from swarm import __version__
 from swarm.wire import Announcement, Hello
 
 __all__ = ["Simulation", "Size"]
@@ -234,11 +235,10 @@ class Simulation:
             counts=self.counts,
             address=address,
             hello=Hello(
-                version="0.5.0" if number % 4 == 3 else "0.6.0",
+                version=__version__,
                 kinds=versions,
                 slots=slots,
                 labels=tuple(labels),
-                has_optional_urls=True,
             ),
             lies=lies,
             eternal=rng.random() < 0.5,

@@ -30,6 +30,7 @@ from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.metrics import METHODS, OTHER, Metrics
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
+from rendezvous.api.versions import check_agent, check_hello
 from rendezvous.errors import refusal_of
 from swarm.api.parts import UPLOAD_HEADER
 from swarm.errors import MalformedInput, SwarmError
@@ -155,15 +156,14 @@ async def _handle_request(route: Route, server: ApiServer, request: web.Request)
         return error_response(queries)
     raw, body = b"", None
     if route.body is not None or route.raw:
-        if caller is not None and UPLOAD_HEADER in request.headers:
-            payload = server.uploads.take(caller.digest, request.headers[UPLOAD_HEADER], route.max_body_bytes)
-        else:
-            payload = await _read_body(request, route.max_body_bytes)
+        payload = await _receive(route, server, request, caller)
         if isinstance(payload, Refusal):
             response = error_response(payload)
             response.force_close()  # instead of reading the rest of the body
             return response
         raw = payload
+    if route.has_hello and (refusal := await check_hello(server, request, caller, raw)):
+        return error_response(refusal)
     if route.body is not None:
         if route.body_optional and not raw:
             raw = b"{}"
@@ -186,8 +186,15 @@ async def _handle_request(route: Route, server: ApiServer, request: web.Request)
     return data_response(reply, request=request, status=route.status)
 
 
+async def _receive(route: Route, server: ApiServer, request: web.Request, caller: Caller | None) -> bytes | Refusal:
+    """Return a request's body, which may have been uploaded in parts."""
+    if caller is not None and UPLOAD_HEADER in request.headers:
+        return server.uploads.take(caller.digest, request.headers[UPLOAD_HEADER], route.max_body_bytes)
+    return await _read_body(request, route.max_body_bytes)
+
+
 async def _authorize(route: Route, server: ApiServer, request: web.Request) -> Caller | Refusal | None:
-    """Authenticate the caller, check its role and apply the rate limit. Public routes have no caller."""
+    """Authenticate the caller, apply the rate limit, and check its role and version. Public routes have no caller."""
     if route.roles == ANYONE:
         if not route.limited:
             return None
@@ -203,7 +210,7 @@ async def _authorize(route: Route, server: ApiServer, request: web.Request) -> C
             RefusalCode.FORBIDDEN,
             f"this endpoint requires the {roles} role, but your API key has the {caller.role} role",
         )
-    return server.limiter.charge_key(caller.digest) or caller
+    return server.limiter.charge_key(caller.digest) or await check_agent(server, request, caller) or caller
 
 
 def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:

@@ -20,6 +20,7 @@ from rendezvous.ledger.cluster.roles import RootInfo
 from swarm import __version__
 from swarm.model import Address, Refusal, RefusalCode
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
+from swarm.protocol.versions import PROTOCOL_RELEASE
 from swarm.web.signature import RequestSigner, signer_for
 from swarm.wire import (
     MAX_INLINE_MANIFEST_BYTES,
@@ -224,7 +225,7 @@ class SettingsPublisher:
                 admission=charter.admission,
                 roots=self.roots(),
                 doors=self.root_urls(),
-                versions={"root": __version__, "protocol": "1"},
+                versions={"root": __version__, "protocol": PROTOCOL_RELEASE},
                 limits=dict(_LIMITS),
                 stores=charter.stores,
                 signature_agent=charter.signature_agent,

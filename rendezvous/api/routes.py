@@ -38,7 +38,6 @@ from rendezvous.api.requester import (
     tasks,
 )
 from rendezvous.api.requester.call_output import output_block, take_live_output
-from rendezvous.api.requester.released_clients import with_placeholder_urls
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
@@ -104,7 +103,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     # Public
     Route("GET", "/settings", pages.settings, enveloped=True),
     Route("POST", "/v1/successor", pages.successor),
-    Route("POST", "/v1/enrolments", enrol.enrol, status=201),
+    Route("POST", "/v1/enrolments", enrol.enrol, status=201, has_hello=True),
     Route("GET", "/.well-known/http-message-signatures-directory", signing_keys.directory, media=DIRECTORY_TYPE),
     Route("GET", "/healthz", status.healthz, limited=False),
     Route("GET", "/readyz", status.readyz, limited=False),
@@ -129,7 +128,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "GET",
         "/v1/tasks",
-        with_placeholder_urls(tasks.tasks),
+        tasks.tasks,
         roles=_OWNER,
         item=TaskView,
         queries=(
@@ -189,7 +188,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route(
         "GET",
         "/v1/jobs/{id}/results",
-        with_placeholder_urls(tasks.results),
+        tasks.results,
         roles=_OWNER,
         item=ResultView,
         queries=_PAGED,
@@ -271,7 +270,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     # Workers
     Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101),
     Route("GET", "/v1/peer", tunnel.peer_tunnel, roles=_WORKER, status=101),
-    Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
+    Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES, has_hello=True),
     Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),
     Route("POST", "/v1/tasks/{id}/space", uploads.reserve_space, roles=_WORKER),
     Route("GET", "/v1/deletions", deletion.deleted_jobs, roles=_WORKER, queries=(open_jobs.CURSOR,)),

@@ -195,7 +195,7 @@ def add_public_address(addrs: tuple[str, ...], public_url: str | None) -> tuple[
 
 
 def _fits_multiaddr(host: str) -> bool:
-    """Return whether libp2p accepts a host. A name such as ``swarm_root`` would make released workers exit."""
+    """Return whether libp2p accepts a host. It rejects a name such as ``swarm_root``."""
     try:
         return get_host_scope(host) is not None or bool(idna.encode(host, uts46=True))
     except idna.IDNAError:

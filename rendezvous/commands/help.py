@@ -17,8 +17,6 @@ COMMAND_SECTIONS: Final[HelpSections] = {
     "Payments": ("wallet", "contract", "deposit", "withdraw", "channel"),
 }
 
-#: Old command name → current name. Old names still work, but are not listed in the help.
-COMMAND_ALIASES: Final = {"acts": "history"}
 
 #: Options are identified by their ``RootSettings`` field names.
 OPTION_SECTIONS: Final[HelpSections] = {
@@ -120,4 +118,4 @@ class Sections(SectionedGroup, Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in self.commands:
             self._add_missing_commands()
-        return super().get_command(ctx, COMMAND_ALIASES.get(cmd_name, cmd_name))
+        return super().get_command(ctx, cmd_name)

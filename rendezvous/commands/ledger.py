@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
-from rendezvous.commands.base import find_data_directory, open_ledger_engine, options, print_text
+from rendezvous.commands.base import open_ledger_engine, options, print_text
 from rendezvous.commands.help import Group
 from swarm.errors import ConfigurationError
 
@@ -108,22 +108,6 @@ def restore(settings: RootSettings, file: Path) -> None:
         with lock:
             restore_ledger(engine, file)
     print_text(f"restored the ledger at {ledger_name} from {file}")
-
-
-@migrate.command(examples=[("before installing an earlier release", "swarm-root migrate unpack")])
-@click.pass_obj
-def unpack(settings: RootSettings) -> None:
-    """Copy the stored blocks to the format of earlier releases.
-
-    Use this before a rollback, after stopping the root. The copy is not compressed. It is removed the next time this
-    release opens the store.
-    """
-    from swarm.protocol.identity import lock_directory
-    from swarm.storage.blocks import BlockStore
-
-    directory = find_data_directory(settings)
-    with lock_directory(directory.path), contextlib.closing(BlockStore(directory.blocks, max_bytes=None)) as blocks:
-        print_text(f"unpacked {blocks.unpack()} blocks in {directory.blocks}")
 
 
 @contextlib.contextmanager

@@ -10,6 +10,7 @@ import attrs
 from rendezvous.alerts import watch
 from rendezvous.alerts.board import Alert
 from rendezvous.api.stalls import WORKER_STALLED
+from rendezvous.api.versions import WORKERS_REFUSED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
 from rendezvous.ledger.readers.hosts import DeadLetters
@@ -82,6 +83,8 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
         yield Button("View worker", page_url("workers", alert.subject))
     elif alert.code in {WORKER_STALLED, FUNCTION_FAILS, DUPLICATE_IDENTITY.code}:
         yield Button("View worker", page_url("workers", alert.subject))
+    elif alert.code == WORKERS_REFUSED:
+        yield Button("View workers", page_url("workers", state="offline"))
     elif alert.code == watch.LEASES_EXPIRED:
         yield _WORKERS
     elif alert.code == watch.SCHEDULE_FAILED:

@@ -13,7 +13,7 @@ from swarm.content.calls import KIND_PREFIX
 
 
 class Cores(NamedTuple):
-    """A worker's cores, and the number of calls that it holds. Older workers do not report their cores."""
+    """A worker's cores, and the number of calls that it holds. The first two are None if it has not reported any."""
 
     total: int | None
     busy: int | None

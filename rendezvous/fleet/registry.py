@@ -26,6 +26,7 @@ from rendezvous.policy.eligibility import WorkerFacts, check_sender
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello, Offer, Requires
+from swarm.wire.workers import Stall
 
 #: A new worker that receives no gossip within this time is unlikely to receive any.
 NEWCOMER_S: Final = 30.0
@@ -179,6 +180,8 @@ class Fleet:
         """Evict workers that have no session and have been silent for ``EVICT_AFTER_S``."""
         since = self._clock() - EVICT_AFTER_S
         for worker in list(self._workers.values()):
+            if worker.is_refused and not worker.removed:
+                continue
             if worker.touched < since and worker.session is None and not worker.unsaved:
                 del self._workers[worker.ref]
                 self._copies.pop(worker.ref, None)
@@ -199,6 +202,12 @@ class Fleet:
         worker.slots = hello.slots
         worker.takes_only_offers = True
         worker.unsaved = True
+
+    def record_refusal(self, worker: Worker, version: str, stall: Stall) -> None:
+        """Record the version with which a worker was refused. It stays listed until it returns or is removed."""
+        hello = worker.hello or Hello(version=version, kinds={})
+        self.record_hello(worker, msgspec.structs.replace(hello, version=version, stall=stall))
+        worker.removed = False
 
     def set_trusted(self, trusted: frozenset[Address]) -> None:
         changed, self.trusted = self.trusted ^ trusted, trusted

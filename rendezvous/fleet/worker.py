@@ -10,7 +10,7 @@ import msgspec
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
 from rendezvous.policy.eligibility import WorkerFacts
-from swarm.model import Address, TaskId
+from swarm.model import Address, RefusalCode, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode
 from swarm.wire.network import Arrivals, Peers, Transports
@@ -55,8 +55,12 @@ class NetworkStatus(Response, frozen=True):
     arrivals: Arrivals = Arrivals()
     #: Unlike ``Worker.gossip``, this is also set for the workers of other roots.
     gossip: bool = False
-    #: How each peer is connected: direct, hole-punch or websocket. Older workers do not report it.
+    #: How each peer is connected: direct, hole-punch or websocket.
     transports: Transports | None = None
+
+
+class _SavedHello(Hello, frozen=True, forbid_unknown_fields=False):
+    """A stored hello, which may have fields that the protocol no longer has."""
 
 
 class _SavedStats(Stats, frozen=True):
@@ -76,7 +80,6 @@ def facts_of(hello: Hello | None) -> WorkerFacts:
         resources=hello.resources,
         name=hello.name,
         filter=hello.filter,
-        needs_urls=not hello.has_optional_urls,
         is_off_duty=hello.stall is not None and hello.stall.is_planned,
         declines_vouchers=hello.stall is not None and hello.stall.code == UNPAID,
         is_stalled=hello.stall is not None and hello.stall.code != UNPAID,
@@ -133,7 +136,7 @@ class Worker:
     takes_only_offers: bool = True
     #: A count of its pages. Among idle workers, the one with the lowest count gets the next offer.
     turn: int = 0
-    #: The time that its recent polls took, or 0 if that is negligible or it is too old to say.
+    #: The time that its recent polls took, or 0 if that is negligible.
     round_trip_s: float = 0.0
 
     @property
@@ -151,9 +154,14 @@ class Worker:
         """The reason why it took no tasks when it last polled."""
         return None if self.hello is None else self.hello.stall
 
+    @property
+    def is_refused(self) -> bool:
+        """True if the root did not admit its version when it last connected."""
+        return self.stall is not None and self.stall.code == RefusalCode.VERSION_UNSUPPORTED
+
     def record_network(self, poll: PollRequest) -> None:
         """Apply the changes that a poll reports. Call this before updating ``boot``."""
-        self.round_trip_s = poll.round_trip_s or 0.0
+        self.round_trip_s = poll.round_trip_s
         previous = self.network if poll.boot == self.boot else NetworkStatus()
         self.network = NetworkStatus(
             peers=previous.peers if poll.peers is None else poll.peers,
@@ -186,7 +194,8 @@ class Worker:
         self.peer_id = status.peer_id
         self.seen_at = status.at
         self.boot = status.boot
-        self.hello = _decode_or_none(status.hello, Hello)
+        hello = _decode_or_none(status.hello, _SavedHello)
+        self.hello = None if hello is None else Hello(**msgspec.structs.asdict(hello))
         self.facts = msgspec.structs.replace(facts_of(self.hello), is_trusted=is_trusted)
         self.slots = self.hello.slots if self.hello else 0
         saved = _decode_or_none(status.stats, _SavedStats) or _SavedStats()
@@ -195,7 +204,7 @@ class Worker:
 
 
 def _decode_or_none(text: str, struct_type: type[T]) -> T | None:
-    """Decode saved JSON. Return None if it is unreadable, as it may be if an older release wrote it."""
+    """Decode saved JSON. Return None if it is unreadable, because the worker sends it again when it connects."""
     try:
         return msgspec.json.decode(text, type=struct_type) if text else None
     except msgspec.MsgspecError:

@@ -194,7 +194,7 @@ def submit_statement(tx: Transaction, op: SubmitStatement) -> int | None:
 def apply_grace_period(tx: Transaction, polls: Sequence[PollState]) -> Sequence[PollState]:
     """Drop the polls' requests for tasks during the grace period.
 
-    Workers of earlier releases send no statement. They reclaim their tasks by ID instead, which stays possible.
+    A worker that has sent no statement can still reclaim its tasks by ID.
     """
     _update_grace_period(tx)
     if tx.counter(IN_GRACE):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from pathlib import Path
 
 import attrs
 
@@ -35,7 +34,6 @@ class LedgerSettings:
         first_lease_s: the lease duration for a task kind that has no duration samples yet.
         retry: the retry and backoff rules.
         idempotency_keep_s: how long an ``Idempotency-Key`` is remembered.
-        archive_directory: accepted for compatibility only. Archived tasks stay in the ledger, compressed.
         archive_after_s: how long after finishing a task is archived. 0 means never.
         signs_all: require signed completions even for tasks without a reward.
         request_key: the 32-byte secret that encrypts request options.
@@ -56,7 +54,6 @@ class LedgerSettings:
     first_lease_s: float = FIRST_LEASE_S
     retry: RetryRules = attrs.field(factory=RetryRules)
     idempotency_keep_s: float = 7 * DAY_S
-    archive_directory: Path | None = None
     archive_after_s: float = 30 * DAY_S
     signs_all: bool = False
     request_key: bytes = attrs.field(default=bytes(32), repr=False)

@@ -44,7 +44,6 @@ from swarm.wire.tasks import RETIRED_LABELS
 from swarm.wire.workers import Resources, TaskFilter
 
 NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a worker that the operator trusts")
-NEEDS_URLS: Final = Refusal(RefusalCode.REQUIRES_UNMET, "this worker is too old for tasks without URLs; upgrade it")
 
 ACCEPTS_NO_CODE: Final = Refusal(
     RefusalCode.KIND_UNSUPPORTED, "this worker does not accept sent code; its owner can start it with --accept-code"
@@ -73,13 +72,11 @@ class WorkerFacts(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     is_off_duty: bool = False
     #: True if the operator trusts it. The root sets this; a worker cannot advertise it.
     is_trusted: bool = False
-    #: True if it is too old to run tasks without URLs.
-    needs_urls: bool = False
     #: True while it doubts its payment channel.
     declines_vouchers: bool = False
     #: True while it takes no tasks at all, for any reason.
     is_stalled: bool = False
-    #: What it offers to function calls, unless it is too old to say.
+    #: What it offers to function calls, if it runs any.
     resources: Resources | None = None
     #: The jobs for which it is installing packages or Python. Their calls would only hold its cores.
     installing: frozenset[JobId] = frozenset()
@@ -267,8 +264,6 @@ def check_capabilities(requirements: Requirements, facts: WorkerFacts) -> Refusa
         return NOT_TRUSTED
     if requirements.kind not in facts.kinds:
         return Refusal(RefusalCode.KIND_UNSUPPORTED, f"this worker does not support tasks of kind {requirements.kind}")
-    if not requirements.has_urls and facts.needs_urls:
-        return NEEDS_URLS
     profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
         return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")

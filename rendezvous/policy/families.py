@@ -8,7 +8,6 @@ Other code does not ask whether a task is a call or has URLs, with these excepti
 - The scheduler, host queues, worker filters and triage, because rate limits, bans and outages belong to a host.
 - The ledger's ``core`` and ``sweep``, which call the frontier inside their transaction, but only if a crawl needs it.
 - The worker's leasing, which must count the calls that it holds exactly as the root does.
-- ``released_clients``, submission warnings and ``needs_urls``, because earlier releases fail on tasks without URLs.
 - Alerts, because a task without a host cannot blame a site or a worker's network.
 - Reports, ``swarm show``, ``swarm.api.results`` and the worker's status, which present pages and calls differently.
 - The queue API, which is frozen, and validates its own messages.

@@ -205,7 +205,7 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
         obsolete: list[Cid] = []
         legacy = stack.enter_context(closing(LegacyBlocks(source / "blocks")))
         if (source / "blocks" / "packs").exists():
-            # Opening a BlockStore deletes the old layout, which an earlier release needs after a rollback.
+            # Opening a BlockStore would upgrade the old layout, and a backup must not change its source.
             packed = stack.enter_context(_open_read_only(source) if legacy.exists() else _open_blocks(source))
             stores.append(packed)
             # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.

@@ -299,7 +299,6 @@ class RobotsCache:
         if is_lost:
             entry.rules = outage.rules or ""
             entry.crawl_delay_s = (await asyncio.to_thread(RobotsRules, entry.rules)).crawl_delay_s
-        # Older workers ignore "final", but fail a task for "connect".
         details = {"reason": Reason.CONNECT.value, "final": True} if is_final else {"reason": str(failure.reason)}
         message = f"robots.txt of {name} cannot be read ({failure})"
         entry.refusal = None if is_lost else Refusal(RefusalCode.ROBOTS_UNAVAILABLE, message, details=details)

@@ -56,7 +56,7 @@ async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerRead
     """Return the blocks in ``cids`` that no result or input references.
 
     Raises:
-        ConfigurationError: See ``referenced_roots``.
+        ConfigurationError: A manifest is unreadable, so nothing was deleted.
         LedgerUnavailable: The ledger is unreadable or has an older schema.
     """
     unreferenced = set(cids)
@@ -94,22 +94,10 @@ async def collect_from(
     with closing(_LiveBlocks()) as live:
         async for blocks in _iter_live_blocks(reader, store):
             await asyncio.to_thread(live.add, blocks)
-        try:
-            count, size_bytes = await store.sweep(live, min_age_s=age_limit_s())
-        except NotImplementedError:  # a custom store that was written for an earlier release
-            count, size_bytes = await store.collect(await referenced_roots(reader, store), min_age_s=age_limit_s())
+        count, size_bytes = await store.sweep(live, min_age_s=age_limit_s())
     await store.compact()
     log.info("store_collected", blocks=count, freed_bytes=size_bytes, took_s=round(time.monotonic() - started_at, 3))
     return count, size_bytes
-
-
-async def referenced_roots(reader: LedgerReader, store: RootStore) -> set[Cid]:
-    """Return the root CIDs of all content that the ledger's results reference, in memory.
-
-    Raises:
-        ConfigurationError: A manifest is unreadable. Its references are unknown, so nothing can safely be deleted.
-    """
-    return {cid async for roots in _iter_roots(reader, store) for cid in roots}
 
 
 async def _iter_roots(reader: LedgerReader, store: RootStore) -> AsyncIterator[set[Cid]]:

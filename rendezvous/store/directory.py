@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Container, Iterable
+from collections.abc import Callable, Collection, Container
 from typing import Final, ParamSpec, TypeVar
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
@@ -43,10 +43,6 @@ class PackedStore(RootStore):
     async def delete(self, cid: Cid) -> bool:
         self._recent.take(cid)
         return await self._run(self._blocks.delete, cid)
-
-    async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        self._recent.clear()
-        return await self._run(self._blocks.collect, keep, min_age_s=min_age_s)
 
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         self._recent.clear()

@@ -20,7 +20,7 @@ from rendezvous.store.kubo_sweep import REMOVE_TIMEOUT_S, sweep_pins
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
 from swarm.content.cid import is_raw, parse_cid, verify_block
 from swarm.content.walk import MissingWalk
-from swarm.errors import ContentMismatch, IpfsUnreachable, PeerError, StoreFull
+from swarm.errors import ContentMismatch, IpfsUnreachable, StoreFull
 from swarm.model import Cid
 from swarm.storage.blocks import Capacity
 from swarm.storage.kubo_rpc import import_batches, parse_rpc_address
@@ -230,21 +230,6 @@ class KuboStore(RootStore):
             log.warning("kubo_id_unknown", reason=str(exc))
             return ()
         return (peer_id,) if peer_id else ()
-
-    async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        started_at = self._clock()
-        reachable: set[Cid] = set()
-        for root in keep:
-            if is_raw(root):
-                reachable.add(root)
-            elif root not in reachable:
-                walk = MissingWalk(root)
-                try:
-                    await self._walk(walk)
-                except PeerError:  # malformed content; still keep the blocks reached so far
-                    log.warning("content_unreadable", cid=root)
-                reachable |= walk.seen
-        return await self.sweep(reachable, min_age_s=min_age_s + self._clock() - started_at)
 
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         return await sweep_pins(self._client, live, put_before=self._clock() - min_age_s, network_id=self._network_id)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Container, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Container, Iterator, Mapping
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
@@ -159,25 +159,14 @@ class RootStore(ABC):
         """Delete a block and return True if it existed. Manifests in the ledger are not affected."""
 
     @abstractmethod
-    async def collect(self, keep: Iterable[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
-        """Delete unreferenced blocks, and return their count and total bytes.
-
-        Args:
-            keep: The root CIDs to keep, along with their descendants.
-            min_age_s: Keep blocks stored within this time before the call, or during it. Their results may not be
-                recorded yet.
-        """
-
     async def sweep(self, live: Container[Cid], *, min_age_s: float = ABANDONED_AFTER_S) -> tuple[int, int]:
         """Delete blocks in bounded memory, and return their count and uncompressed size.
 
-        This method is optional. Without it, garbage collection calls ``collect``.
-
         Args:
             live: Every block to keep, including descendants. It is queried from a thread, and may block.
-            min_age_s: See ``collect``.
+            min_age_s: Keep blocks stored within this time before the call, or during it. Their results may not be
+                recorded yet.
         """
-        raise NotImplementedError
 
     async def compact(self) -> int:
         """Reclaim the space of deleted blocks, and return the number of bytes freed."""

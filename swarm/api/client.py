@@ -11,7 +11,7 @@ import math
 import os
 import random
 import ssl
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -159,7 +159,7 @@ class ApiClient(ApiMember):
             ApiError: The root rejected this worker.
         """
         peer = self.settings.peer
-        if self._session is None or peer is None or peer.id != peer_id or not peer.relay:
+        if self._session is None or peer is None or peer.id != peer_id:
             raise ApiUnreachable(self.url, "there is no session with a root that accepts peer connections")
         return open_tunnel(self._session.url, self.api_key, tls=self.trust.context)
 
@@ -183,34 +183,15 @@ class ApiClient(ApiMember):
             return await self._poll_over_http(request)
         raise ApiUnreachable(self.url, self._last_error)
 
-    async def send_blocks(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-        """Send the blocks of the next poll's results over the session, which saves an HTTP request.
-
-        Args:
-            read: A blocking function that returns the blocks. It runs in a thread.
-            size_bytes: The total size of the blocks.
-
-        Returns:
-            False if the caller must upload the blocks instead.
-        """
-        session = self._session
-        if session is None or not session.accepts_blocks or not self._fits_session(size_bytes):
-            return False
-        blocks = await trio.to_thread.run_sync(read)
-        return not blocks or await session.send_blocks(blocks)
-
-    async def send_bundle(self, bundle: bytes, *, via_session: bool) -> bool:
+    async def send_bundle(self, bundle: bytes, *, via_session: bool) -> None:
         """Upload compressed blocks, over the session if that is requested and possible, or else over HTTP.
-
-        Returns:
-            True, because every root that admits this worker accepts bundles.
 
         Raises:
             IpfsUnreachable: The upload failed.
         """
         session = self._session
         if session is not None and via_session and self._fits_session(len(bundle)) and await session.upload(bundle):
-            return True
+            return
         self._uploading_bytes += len(bundle)
         try:
             await self._post("/v1/blocks", bundle, timeout_s=BUNDLE_TIMEOUT_S, content_type=BUNDLE_TYPE)
@@ -220,7 +201,6 @@ class ApiClient(ApiMember):
             raise IpfsUnreachable(self.url, str(exc), hint=exc.hint or _UPLOAD_HINTS.get(exc.code)) from exc
         finally:
             self._uploading_bytes -= len(bundle)
-        return True
 
     async def reserve_space(self, task: str, size_bytes: int) -> bool | None:
         """Return whether the root has room for a result, or None if it does not say."""
@@ -355,7 +335,7 @@ class ApiClient(ApiMember):
         """Get the rewards of this worker's payout address.
 
         Raises:
-            ApiError: The root is too old to report them, or cannot read them now.
+            ApiError: The root cannot read them now.
             ApiUnreachable: The root did not respond.
         """
         return self._decode(await self._call("GET", "/v1/earnings"), EarningsView)
@@ -364,7 +344,7 @@ class ApiClient(ApiMember):
         """Set the name under which this worker is credited, and get its totals.
 
         Raises:
-            ApiError: A root before 0.7.0 does not have this endpoint.
+            ApiError: The root has rejected the name.
             ApiUnreachable: The root did not respond.
         """
         return self._decode(await self._post("/v1/credit", encode(CreditRequest(name))), CreditView)

@@ -25,6 +25,7 @@ import msgspec
 import structlog
 import trio
 
+from swarm import __version__
 from swarm.api.address import is_https
 from swarm.api.calls import call, pin_address
 from swarm.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
@@ -40,6 +41,7 @@ from swarm.net.error_text import is_untrusted
 from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_digest, sign_enrolment, verify_settings
+from swarm.protocol.versions import describe_old_root, is_later
 from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 
@@ -104,6 +106,13 @@ class _RootBusy(ApiUnreachable):
 
 def _not_a_root(url: str, error: Exception) -> ApiUnreachable:
     return ApiUnreachable(url, f"the server did not respond like a swarm root: {error}")
+
+
+def _check_root_version(settings: Settings) -> None:
+    """Apply the version rule to a root that is older than this worker, and may not know the rule."""
+    version = settings.swarm.versions.get("root", __version__)
+    if is_later(__version__, version):
+        raise ApiError(RefusalCode.VERSION_UNSUPPORTED, describe_old_root("worker", __version__, root=version))
 
 
 def _hash_trusted_invite(invite: str | None) -> str | None:
@@ -475,7 +484,9 @@ class ApiMember:
         for attempt in itertools.count(1):
             delay_s = next(delays)
             try:
-                await self.enrol_if_needed(await self.fetch_settings())
+                url = await self.fetch_settings()
+                _check_root_version(self.settings)
+                await self.enrol_if_needed(url)
                 return
             except ApiUnreachable as exc:
                 if self.load_saved_settings():

@@ -21,12 +21,12 @@ import msgspec
 from swarm.api.address import is_https, split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
-from swarm.model import AGENT
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import is_untrusted, reason_of
 from swarm.net.http_clients import HttpClients
 from swarm.process.lazy import import_httpx
 from swarm.process.platform import detect_lost_peer, limit_unsent_bytes
+from swarm.protocol.versions import API_AGENT
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
 
@@ -179,7 +179,7 @@ class ApiHttp:
         self._create_client = partial(
             _create_client,
             is_loopback=is_local and parsed.scheme == "http",
-            headers={"User-Agent": AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
+            headers={"User-Agent": API_AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
             verify=_create_tls_context(self.key_id, ca_file),

@@ -47,8 +47,6 @@ class PeerAccess:
         """Explain why neither way works. Return None unless that is certain."""
         if self.open_port is not None:
             return None
-        if not self.peer.relay:
-            return Cause.PEER_PORT_ONLY.describe()
         return Cause.PEER_BLOCKED.describe() if self.websockets_pass is False else None
 
     def explain_failure(self) -> Diagnosis:
@@ -103,11 +101,11 @@ def probe_websockets(api: ApiHttp, peer: PeerSettings | None) -> bool | None:
         "Sec-WebSocket-Key": base64.b64encode(secrets.token_bytes(16)).decode(),
     }
     try:
-        api.send("GET", "/v1/peer" if peer is not None and peer.relay else "/v1/session", headers=headers)
+        api.send("GET", "/v1/peer" if peer is not None else "/v1/session", headers=headers)
     except ApiError as exc:
         if exc.code == NOT_A_ROOT and HTTPStatus.BAD_REQUEST <= exc.status < HTTPStatus.TOO_MANY_REQUESTS:
             return False
-        has_arrived = (exc.details or {}).get(UPGRADE_DETAIL)  # older roots do not say
+        has_arrived = (exc.details or {}).get(UPGRADE_DETAIL)
         return None if has_arrived is None else bool(has_arrived)
     except ApiUnreachable:
         return None

@@ -11,6 +11,7 @@ import trio
 
 from swarm.api.trust import RootTrust
 from swarm.net.proxy import Proxy, find_proxy
+from swarm.protocol.versions import API_AGENT
 
 #: With httpcore's 64 KiB, the overhead of each read is most of the cost of downloading an input.
 READ_BYTES: Final = 512 * 1024
@@ -41,7 +42,7 @@ class ProxyTransport(httpx.AsyncBaseTransport):
 def create_http_client(trust: RootTrust) -> httpx.AsyncClient:
     """Create a client for ``swarm.api.calls.call``, which applies its own timeout."""
     httpcore.AsyncHTTP11Connection.READ_NUM_BYTES = READ_BYTES  # it has no setting per client
-    return httpx.AsyncClient(transport=ProxyTransport(trust), timeout=None)  # noqa: S113
+    return httpx.AsyncClient(transport=ProxyTransport(trust), headers={"User-Agent": API_AGENT}, timeout=None)  # noqa: S113
 
 
 async def request_tunnel(stream: trio.SocketStream, proxy: Proxy, host: str, port: int) -> bool:

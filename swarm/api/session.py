@@ -6,7 +6,7 @@ A reader runs until the close has finished, because unread messages block pongs.
 from __future__ import annotations
 
 import ssl
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -16,9 +16,8 @@ from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from swarm.api.parts import transfer_time_s
 from swarm.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
-from swarm.content.car import CAR_TYPE, encode_car
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
-from swarm.model import Cid, RefusalCode
+from swarm.model import RefusalCode
 from swarm.protocol.poll import (
     CLOSE_REVOKED,
     CancelPush,
@@ -74,8 +73,6 @@ class Session:
         self.ending = trio.Event()
         self._socket = socket
         self._push = push
-        #: True if the root accepts blocks over this session.
-        self.accepts_blocks = (b"accept", CAR_TYPE.encode()) in socket.handshake_headers
         self._uploading_bytes = uploading_bytes
         #: The size of the blocks sent since the last poll response.
         self._unconfirmed_bytes = 0
@@ -121,12 +118,8 @@ class Session:
                 self.ending.set()
                 raise self.close_error() from exc
 
-    async def send_blocks(self, blocks: Sequence[tuple[Cid, bytes]]) -> bool:
-        """Send uncompressed blocks. See ``upload``."""
-        return await self.upload(b"".join(encode_car(blocks)))
-
     async def upload(self, message: bytes) -> bool:
-        """Send a bundle or CAR with the next poll's results. The root stores it before it reads that poll.
+        """Send a bundle with the next poll's results. The root stores it before it reads that poll.
 
         This waits for any poll in flight, so results that finish in the meantime are batched.
 

@@ -27,6 +27,7 @@ from swarm.model import RefusalCode
 from swarm.net.error_text import reason_of
 from swarm.net.proxy import find_proxy, proxy_of
 from swarm.process.platform import set_tcp_cork
+from swarm.protocol.versions import API_AGENT
 
 CONNECT_TIMEOUT_S: Final = 10.0
 HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -55,7 +56,10 @@ async def open_websocket(
                     stream,
                     parts.netloc.rpartition("@")[2],
                     f"{parts.path}{path}",
-                    extra_headers=[(b"Authorization", f"Bearer {api_key}".encode())],
+                    extra_headers=[
+                        (b"Authorization", f"Bearer {api_key}".encode()),
+                        (b"User-Agent", API_AGENT.encode()),
+                    ],
                     message_queue_size=QUEUED_MESSAGES,
                     max_message_size=max_bytes,
                     receive_buffer_size=None,

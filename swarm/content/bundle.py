@@ -16,8 +16,6 @@ from swarm.errors import MalformedInput
 from swarm.model import Cid
 
 BUNDLE_TYPE: Final = "application/vnd.task-swarm.bundle"
-#: A root that accepts bundles sends this header, with the value ``BUNDLE_TYPE``, when a session opens.
-BUNDLE_HEADER: Final = "Accept-Post"
 #: Neither JSON nor a CAR starts with a NUL.
 BUNDLE_PREFIX: Final = b"\0ZB1"
 

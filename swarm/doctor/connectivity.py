@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from email.utils import parsedate_to_datetime
 from itertools import islice
 from pathlib import Path
@@ -34,6 +34,7 @@ from swarm.net.interfaces import Scope
 from swarm.net.proxy import find_proxy
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import verify_settings
+from swarm.protocol.versions import is_later
 from swarm.urls.canonical import is_same, is_this_machine
 from swarm.wire import EthereumSettings, Settings
 
@@ -87,7 +88,7 @@ def check_connectivity(
             yield ok("tls", f"the certificate is signed by the swarm key {api.key_id}")
         elif expires_at is not None:
             yield _check_certificate(expires_at - time.time())
-        yield _check_version(settings.swarm.versions.get("root", ""))
+        yield _check_version(settings.swarm.versions)
         yield from _check_ready(api)
         websockets_pass = probe_websockets(api, settings.peer)
     if websockets_pass is False:
@@ -130,11 +131,14 @@ def _check_certificate(left_s: float) -> Finding:
     return warning("tls", f"the certificate expires in {age(left_s)}", "renew the root's certificate")
 
 
-def _check_version(root_version: str) -> Finding:
-    message = f"the root runs {root_version or 'an unknown version'}, this machine {__version__}"
-    if root_version.split(".")[:2] == __version__.split(".")[:2]:
-        return ok("version", message)
-    return warning("version", message, VERSION_HINT)
+def _check_version(versions: Mapping[str, str]) -> Finding:
+    root_version = versions.get("root", "an unknown version")
+    message = f"the root runs {root_version}, this machine {__version__}"
+    if is_later(__version__, root_version):
+        return wrong("version", message, "ask the operator to upgrade the root")
+    if is_later(versions.get("protocol", ""), __version__):
+        return wrong("version", message, "upgrade this machine, because the root no longer admits its version")
+    return ok("version", message)
 
 
 def _check_admission(url: str, settings: Settings) -> Iterator[Finding]:

@@ -14,7 +14,7 @@ from swarm.wire.tasks import EventView
 def describe_cost(cost: JobCost) -> str:
     """Describe a job's cost, as in "0.024 eth for 24 rewards (3 pending)".
 
-    A reward is pending until its payment, or the redemption of its voucher, is final. Older roots do not report this.
+    A reward is pending until its payment, or the redemption of its voucher, is final.
     """
     text = f"{format_eth(cost.cost_wei)} for {number_of(cost.rewards, 'reward')}"
     if cost.paid is not None and cost.paid < cost.rewards:

@@ -58,7 +58,7 @@ class PaidJob:
 
 
 def read_gas_price(account: AccountView) -> GasPrice | None:
-    """Return the root's gas price, or None if it cannot reach its node. Older roots report only the base fee."""
+    """Return the root's gas price, or None if it cannot reach its node."""
     if account.base_fee_wei is None:
         return None
     names = (name for name in attrs.fields_dict(GasPrice) if name.endswith("_wei"))

@@ -83,10 +83,6 @@ class Cause(enum.Enum):
         "the root's libp2p port is unreachable, and a proxy drops WebSockets",
         f"{_FORWARD_UPGRADE}, or open the root's --p2p-listen port",
     )
-    PEER_PORT_ONLY = (
-        "the root's libp2p port is unreachable, and the root does not accept peers on its API port",
-        "upgrade the root, or open its --p2p-listen port",
-    )
     PEER_KEY = (
         "the root's peer is reachable, but accepts only peers with its pre-shared key",
         "check that the file of --psk is the same as the root's",

@@ -45,7 +45,7 @@ async def present_permit(host: BasicHost, peer_id: str, permit: Permit) -> Avail
     """Present a permit to a peer, and return what it has of that input.
 
     Raises:
-        UnreachableError: The peer did not respond correctly, for example because it runs an earlier release.
+        UnreachableError: The peer did not respond correctly.
     """
     stream = None
     try:

@@ -65,7 +65,7 @@ def serve_private_ips(host: BasicHost, is_member: Callable[[str], Awaitable[bool
 
 
 async def fetch_private_ips(host: BasicHost, root: str, peer_ids: Collection[str]) -> dict[str, IpAddress]:
-    """Ask a root about at most ``MAX_PEERS`` peers. Return nothing if it fails, as one of an earlier release does."""
+    """Ask a root about at most ``MAX_PEERS`` peers. Return nothing if it fails."""
     stream = None
     try:
         with trio.fail_after(TIMEOUT_S):

@@ -35,7 +35,7 @@ log = structlog.get_logger(__name__)
 
 #: The timeout for the handshakes inside a WebSocket, and for each request to the root.
 TIMEOUT_S: Final = 15.0
-#: The backoff for a refused reservation. Older roots refuse every one.
+#: The backoff for a refused reservation.
 RETRY_S: Final = 2.0
 RENEW_S: Final = RESERVATION_S / 2
 

@@ -214,8 +214,8 @@ class PollRequest(Request, frozen=True):
     idle_jobs: Annotated[tuple[_JobText, ...], Meta(max_length=MAX_IDLE_JOBS)] = ()
     #: All current installations and downloads.
     preparations: Annotated[tuple[Preparation, ...], Meta(max_length=MAX_PREPARATIONS)] = ()
-    #: The time that its recent polls took. Sent only after a response with ``accepts_round_trip``.
-    round_trip_s: Seconds | None = None
+    #: The time that its recent polls took.
+    round_trip_s: Seconds = 0.0
 
 
 class Outcome(Response, frozen=True):
@@ -249,7 +249,7 @@ class Grant(Response, frozen=True):
     via: str
     #: The robots.txt rules, if the root has them cached. Otherwise the worker requests them.
     robots: str | None = None
-    #: Older roots omit it.
+    #: None for a task without URLs.
     host: HostTerms | None = None
 
 
@@ -281,43 +281,21 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     vouchers: tuple[SignedVoucher, ...] = ()
     #: A newer boot of this worker now receives the grants. The worker must start a new boot to continue.
     outdated: bool = False
-    #: True if polls may include ``limits``. Released workers wait for this flag and the similar ones below.
-    accepts_limits: bool = False
-    #: True if a hello may include ``name``, ``filter`` and ``stall``.
-    accepts_status: bool = False
-    #: True if the root supports rendered pages, and ``limits`` may include ``render_slots``.
-    accepts_rendering: bool = False
     #: A loaded root asks the worker to collect its results for up to this long before it uploads and reports them.
     report_after_s: Seconds = 0.0
     #: Sent with ``report_after_s``. True if the worker's ``limits`` kept it from getting more tasks.
     at_limit: bool = False
-    #: True if polls may include ``peers`` and ``arrivals``.
-    accepts_network: bool = False
     #: The mark to present from now on, if it differs from that of the poll.
     mark: _MarkText | None = None
     #: A number that rises with each recovery. When it changes, the worker sends its statement.
     era: Count = 0
-    #: True if polls may include ``transports``.
-    accepts_transports: bool = False
-    #: True if a hello may include ``has_optional_urls``, and ``limits`` may include ``call_slots``.
-    accepts_optional_urls: bool = False
-    #: True if the entries of ``failed`` may include ``report``.
-    accepts_failure_reports: bool = False
     #: The functions that this worker fails although others complete them. Sent if the poll requested tasks.
     faults: tuple[Stall, ...] = ()
-    #: True if a hello may include ``resources``.
-    accepts_resources: bool = False
     #: The requesters who may send code. Sent to a worker that accepts code, if the poll had ``stats``.
     code_senders: tuple[str, ...] | None = None
-    #: True if polls may include ``idle_jobs``.
-    accepts_idle_jobs: bool = False
     #: The jobs in the poll's ``idle_jobs`` and ``preparations`` that are done, abandoned or deleted. The worker ends
     #: their idle processes and their builds.
     ended_jobs: tuple[str, ...] = ()
-    #: True if polls may include ``preparations``, and the entries of ``released`` may include ``is_unstarted``.
-    accepts_preparations: bool = False
-    #: True if polls may include ``round_trip_s``.
-    accepts_round_trip: bool = False
 
 
 class PollRejected(Response, frozen=True, tag="refused", tag_field="frame"):

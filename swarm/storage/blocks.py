@@ -23,7 +23,7 @@ from swarm.model import Cid
 from swarm.process.portable import sync_directory
 from swarm.storage.disk_full import is_out_of_space
 from swarm.storage.index_file import IndexFile
-from swarm.storage.legacy_blocks import LegacyBlocks, check_not_in_use, write_block_file
+from swarm.storage.legacy_blocks import LegacyBlocks, check_not_in_use
 from swarm.storage.pack_index import PackIndex, batched
 from swarm.storage.pack_store import ABANDONED_AFTER_S, PackStore
 from swarm.storage.packs import PACK_BYTES, PackDirectory
@@ -240,15 +240,6 @@ class BlockStore(FileStore):
         freed_bytes = super().compact()
         self._file.shrink()
         return freed_bytes
-
-    def unpack(self) -> int:
-        """Copy all blocks to the layout that earlier releases read, and return their number."""
-        count = 0
-        for cids in batched(self.cids(), COPY_BLOCKS):
-            for cid, data in self.get_many(cids).items():
-                write_block_file(self._directory, cid, data)
-                count += 1
-        return count
 
     def _check_space(self, blocks: Collection[CompressedBlock]) -> None:
         needed_bytes = sum(min(len(block.frame), block.size_bytes) for block in blocks)

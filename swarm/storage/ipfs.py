@@ -41,8 +41,6 @@ CODEC_NAMES: Final = {Codec.RAW: "raw", Codec.DAG_PB: "dag-pb"}
 CHUNK_BYTES: Final = 256 * 1024
 #: Statuses for an unknown or forbidden command.
 UNSUPPORTED_STATUSES: Final = frozenset({403, 404, 405})
-#: The status returned by a root that requires a multipart body.
-MULTIPART_REQUIRED: Final = 400
 
 
 class IpfsUploader:
@@ -74,9 +72,9 @@ class IpfsUploader:
     ) -> None:
         self.address = multiaddr
         self._timeout_s = timeout_s
-        #: Roots before 0.2 have no ``dag/import``, and a Kubo operator may forbid it.
+        #: Kubo's operator may forbid ``dag/import``.
         self._supports_import = True
-        #: Kubo and older roots require a multipart body.
+        #: Kubo requires a multipart body.
         self._use_multipart = not is_root
         # Build the multipart body by hand. ``dag.imprt`` uses a new boundary per request and adds a file name, which
         # takes aiohttp 2 ms to parse.
@@ -164,10 +162,7 @@ class IpfsUploader:
                 if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
                     reason = f"an upload of {len(body)} bytes was rejected with HTTP 413"
                     raise IpfsUnreachable(self.address, reason, hint=BODY_LIMIT_HINT) from exc
-                if status != MULTIPART_REQUIRED or self._use_multipart:
-                    raise
-                self._use_multipart = True
-                return self._import(blocks)
+                raise
             except (KeyError, TypeError, ValueError):  # not a single JSON object
                 return False
         stored = imported_count(response)

@@ -29,7 +29,7 @@ class LegacyBlocks:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._small_path = directory / SMALL_FILE
-        self._small = SmallBlocks(self._small_path, sync=False) if self._small_path.exists() else None
+        self._small = SmallBlocks(self._small_path) if self._small_path.exists() else None
         self._is_damaged = False
 
     def close(self) -> None:
@@ -89,14 +89,6 @@ class LegacyBlocks:
                     parse_cid(path.name)
                     if path.name[_SHARD] == shard.name:
                         yield path
-
-
-def write_block_file(directory: Path, cid: Cid, data: bytes) -> None:
-    try:
-        (directory / cid[_SHARD]).mkdir(exist_ok=True)
-        (directory / cid[_SHARD] / cid).write_bytes(data)
-    except OSError as exc:
-        raise ConfigurationError(f"cannot write a block to {directory}: {exc.strerror}") from exc
 
 
 def check_not_in_use(directory: Path) -> None:

@@ -21,7 +21,7 @@ MAX_CONTENTS_PER_CALL: Final = 1_000
 RECOVERED_HEADER: Final = "Swarm-Recovered"
 #: In a cluster, a digest of the root URLs that the signed settings list.
 ROOTS_HEADER: Final = "Swarm-Roots"
-#: The headers of a submission in batches. Earlier roots ignore them, whereas they would reject a field.
+#: The headers of a submission in batches.
 CONTINUES_HEADER: Final = "Swarm-Submission-Continues"
 ENDS_HEADER: Final = "Swarm-Submission-Ends"
 MAX_POLL_BYTES: Final = 4 * 1024 * 1024

@@ -24,7 +24,6 @@ from swarm.wire.base import (
 from swarm.wire.payments import EthereumSettings
 from swarm.wire.workers import Resources, Stall, TaskFilter, WorkerName
 
-#: Roots that cannot run functions accept only 64.
 MAX_KINDS: Final = 256
 
 
@@ -36,10 +35,8 @@ class PeerSettings(Response, frozen=True):
     #: The multiaddr of the IPFS API for uploading results, or None to use the root's restricted IPFS endpoint.
     ipfs: str | None
     topic: str
-    #: True if peers need the swarm's pre-shared key to connect. Older roots omit it.
+    #: True if peers need the swarm's pre-shared key to connect.
     closed: bool = False
-    #: True if enrolled workers can also connect through the WebSocket at ``/v1/peer``, and use the root as a relay.
-    relay: bool = False
 
 
 class DhtSettings(Response, frozen=True):
@@ -113,8 +110,6 @@ class Hello(Request, frozen=True):
     name: WorkerName | None = None
     filter: TaskFilter | None = None
     stall: Stall | None = None
-    #: True if it can run tasks without URLs.
-    has_optional_urls: bool = False
     #: What it offers to function calls.
     resources: Resources | None = None
 

@@ -168,7 +168,7 @@ class RobotsBatchRequest(Request, frozen=True):
     """A worker's request for the robots.txt rules of several origins."""
 
     origins: Annotated[tuple[_Origin, ...], Meta(min_length=1, max_length=MAX_ROBOTS_ORIGINS)]
-    #: The worker offers to download the files of HTTPS origins. Older roots reject this field and the next.
+    #: The worker offers to download the files of HTTPS origins.
     can_download: bool = False
     #: The rules of delegated origins, which must also be in ``origins``. Ignored unless the worker is trusted.
     downloaded: Annotated[dict[_Origin, _DownloadedRules], Meta(max_length=MAX_ROBOTS_ORIGINS)] = field(

@@ -297,7 +297,7 @@ class ResultView(Response, frozen=True):
     reporter: str | None = None
 
 
-#: The value of the ``Prefer`` header that requests ``Completions.blocks``. Older roots ignore it.
+#: The value of the ``Prefer`` header that requests ``Completions.blocks``.
 PREFER_BLOCKS: Final = "blocks"
 
 

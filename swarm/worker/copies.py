@@ -69,7 +69,7 @@ class JobCopies:
                 cursor = page.cursor
                 if page.jobs:
                     delay_s = CATCH_UP_S
-            except (SwarmError, OSError) as exc:  # for example, the root is older
+            except (SwarmError, OSError) as exc:
                 log.debug("copies_not_checked", reason=str(exc))
 
     def _locate(self, job: JobId) -> Path:

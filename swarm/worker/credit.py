@@ -19,7 +19,7 @@ log = structlog.get_logger()
 
 #: The time between two requests while results arrive. A root may have thousands of workers.
 INTERVAL_S: Final = 30.0
-_LASTING: Final = (RefusalCode.BAD_REQUEST, RefusalCode.FORBIDDEN, RefusalCode.NOT_FOUND)
+_LASTING: Final = (RefusalCode.BAD_REQUEST, RefusalCode.FORBIDDEN)
 
 
 class CreditWatch:
@@ -60,8 +60,7 @@ class CreditWatch:
             if not isinstance(exc, ApiError) or exc.code not in _LASTING:
                 return False
             if self._name is not None and not self._is_refused:
-                reason = "the root is older than 0.7.0" if exc.code == RefusalCode.NOT_FOUND else str(exc)
-                log.warning("credit_unavailable", reason=reason)
+                log.warning("credit_unavailable", reason=str(exc))
             self._is_refused = True
         else:
             self._is_refused = False

@@ -222,12 +222,9 @@ async def _follow_root(peer: Peer, root: Callable[[], PeerSettings | None], root
 
 
 def select_root_addresses(root: PeerSettings, root_url: str) -> tuple[str, ...]:
-    """Return the root's multiaddrs, without private ones if they are probably in another network.
-
-    An older root has no WebSocket to fall back on, so all of its addresses are tried.
-    """
+    """Return the root's multiaddrs, without private ones if they are probably in another network."""
     addresses = addresses_of(root)
-    if not root.relay or _get_scope(root_url) in LOCAL_SCOPES:
+    if _get_scope(root_url) in LOCAL_SCOPES:
         return addresses
     return tuple(address for address in addresses if get_host_scope(address.split("/")[2]) not in LOCAL_SCOPES)
 

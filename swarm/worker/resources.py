@@ -27,7 +27,7 @@ from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.inputs.root import InputApi
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.network_check import NetworkCheck, probe_host
-from swarm.worker.outbox.block_sender import PutBlocks, SendBlocks, SendBundle, upload_all
+from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.rendering import SharedBrowser
 from swarm.worker.statement import SendStatement
@@ -64,7 +64,6 @@ class Resources:
         learn: caches the robots.txt rules included in a grant.
         parser: runs selectors on pages.
         open_uploader: creates an uploader for the IPFS API.
-        send_blocks: sends small results uncompressed, if there is no ``send_bundle``.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         on_announcement: called with each announcement, which includes the roots' URLs.
         save_cookies: updates the cookie jar of a task's job.
@@ -92,7 +91,6 @@ class Resources:
     parser: Parser
     open_uploader: Callable[[], PutBlocks]
     rng: random.Random
-    send_blocks: SendBlocks = upload_all
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
     on_announcement: Callable[[Announcement], None] = lambda _: None
     network: NetworkCheck = attrs.field(factory=lambda: NetworkCheck(partial(probe_host, Guard())))

@@ -454,7 +454,6 @@ class _Pipeline:
             self.storage,
             self.dispatch.hooks(),
             open_uploader=resources.open_uploader,
-            send_blocks=resources.send_blocks,
             send_bundle=resources.send_bundle,
             max_owed_bytes=self._max_owed_bytes,
             rng=resources.rng,

@@ -63,10 +63,10 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         peer_problem: why the root's peer is not connected, once that has lasted for a while.
         paid_wei: a decimal string, or None if it is unknown or the swarm does not pay.
         has_urls: False if ``pages`` counts only tasks without URLs.
-        version: None for a worker before 0.4.0.
+        version: None in a file that was saved before 0.4.0.
         memory_bytes: the memory of all child processes, or None if it runs no functions.
         month_bytes: the month's traffic, if it is capped.
-        bytes_received: the bytes that all of its connections have received, or None for a worker before 0.5.0.
+        bytes_received: the bytes that all of its connections have received, or None in a file from before 0.5.0.
         bytes_sent: the bytes that they have sent.
         tasks_by_gossip: how many of ``tasks_received`` it claimed because of an announcement.
         credit: the root's totals of its accepted tasks, or None if they are unknown.

@@ -89,7 +89,6 @@ def tools_for(
     check_lease: Callable[[int], None] = lambda _: None,
     sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
     save_cookies: SaveCookies | None = None,
-    stop_overdue: Callable[[], None] = lambda: None,
     gate_for: Callable[[Grant], Gate] | None = None,
     get_session: GetSession | None = None,
     browser: SharedBrowser | None = None,
@@ -108,7 +107,6 @@ def tools_for(
         max_bytes: the storage capacity. Larger content can never fit, so its task fails instead of waiting.
         check_lease: called with the fence before each request. It stops the execution if the lease has expired, for
             example during a root outage or system suspend.
-        stop_overdue: the older form of ``check_lease``, called without a fence.
         sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
         save_cookies: updates the cookie jar of a task's job.
         get_session: returns the login session of a task's job.
@@ -119,7 +117,6 @@ def tools_for(
     """
 
     async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
-        stop_overdue()
         check_lease(fence)
         await trio.lowlevel.checkpoint_if_cancelled()
         counters.requests_sent += 1

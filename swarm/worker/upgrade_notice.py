@@ -19,6 +19,7 @@ from swarm.formatting import shell
 from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line, quote_for_powershell
 from swarm.process.settings import load
 from swarm.protocol.signing import JoinLink, format_join_link, verify
+from swarm.wire import SwarmSettings
 from swarm.worker.settings import WorkerSettings
 
 #: The root may be upgraded while the worker runs. A check reads only the settings that the worker has saved.
@@ -38,7 +39,7 @@ async def announce_upgrade(
     await joined.wait()
     while True:
         notice = await trio.to_thread.run_sync(
-            describe_upgrade,
+            describe_later_root,
             directory,
             ca_file,
             abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
@@ -49,8 +50,26 @@ async def announce_upgrade(
         await trio.sleep(CHECK_INTERVAL_S)
 
 
-def describe_upgrade(directory: Path, ca_file: Path | None) -> str | None:
+def describe_later_root(directory: Path, ca_file: Path | None) -> str | None:
     """Return the notice, or None unless the root is known to be newer."""
+    saved = _read_swarm(directory)
+    version = __version__ if saved is None else saved[1].versions.get("root", __version__)
+    if version == __version__ or not _is_later(version):
+        return None
+    return f"The root runs version {version}, and this worker {__version__}.\n{describe_upgrade(directory, ca_file)}"
+
+
+def describe_upgrade(directory: Path, ca_file: Path | None) -> str:
+    """Say how to install the root's version."""
+    if saved := _read_swarm(directory):
+        link, _ = saved
+        if line := _fetch_line(link, ca_file):
+            return f"{_ADVICE} To upgrade, run: {line}{format_data_option(directory)}"
+    return "To upgrade, ask the operator for the line that installs a worker."
+
+
+def _read_swarm(directory: Path) -> tuple[JoinLink, SwarmSettings] | None:
+    """Return the link and the saved settings of the swarm in which the worker has enrolled."""
     try:
         member = read_membership(directory)
         saved = None if member is None else read_settings(directory, key_id=member.key_id)
@@ -59,18 +78,12 @@ def describe_upgrade(directory: Path, ca_file: Path | None) -> str | None:
     if member is None or member.url is None or saved is None:
         return None
     swarm = saved[0].swarm
-    version = swarm.versions.get("root", __version__)
-    if version == __version__ or not _is_later(version):
-        return None
-    link = JoinLink(url=member.url, key_id=member.key_id, self_certified=swarm.self_certified and is_https(member.url))
-    notice = f"The root runs version {version}, and this worker {__version__}."
-    if line := _fetch_line(link, member.key_id, ca_file):
-        return f"{notice}\n{_ADVICE} To upgrade, run: {line}{_format_data_option(directory)}"
-    return f"{notice}\nTo upgrade, ask the operator for the line that installs a worker."
+    is_self_certified = swarm.self_certified and is_https(member.url)
+    return JoinLink(url=member.url, key_id=member.key_id, self_certified=is_self_certified), swarm
 
 
-def _format_data_option(directory: Path) -> str:
-    """Return the option without which the line would create another worker. The installer restores the others."""
+def format_data_option(directory: Path) -> str:
+    """Return the option without which a command would use another worker's directory."""
     default = load(WorkerSettings, {}, {"XDG_DATA_HOME": os.environ.get("XDG_DATA_HOME", "")}).data
     if directory.resolve() == default.expanduser().resolve():
         return ""
@@ -87,10 +100,10 @@ def _is_later(version: str) -> bool:
         return False
 
 
-def _fetch_line(link: JoinLink, key_id: str, ca_file: Path | None) -> str | None:
+def _fetch_line(link: JoinLink, ca_file: Path | None) -> str | None:
     """Return the line for this system, or None unless the root serves a script that the swarm's key has signed."""
     kind = Shell.POWERSHELL if os.name == "nt" else Shell.SH
-    url = add_key_id(link.url, key_id if link.self_certified else None)
+    url = add_key_id(link.url, link.key_id if link.self_certified else None)
     script = b""
     try:
         with ApiHttp(url, None, timeout_s=_TIMEOUT_S, ca_file=ca_file) as api, api.stream("GET", kind.path) as response:
@@ -101,6 +114,6 @@ def _fetch_line(link: JoinLink, key_id: str, ca_file: Path | None) -> str | None
                     return None
     except (OSError, SwarmError, ValueError):
         return None
-    if not verify(key_id, build_signed_data(script), signature):
+    if link.key_id is None or not verify(link.key_id, build_signed_data(script), signature):
         return None
     return format_line(kind, hashlib.sha256(script).hexdigest(), link.url, format_join_link(link))

@@ -11,11 +11,12 @@ from typing import Any
 from eth_account import Account
 
 from harness.scene import Reply, RootApi
+from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.protocol.signing import enrolment_digest, parse_join_link, peer_id_from_seed, sign_enrolment
 
-HELLO = {"version": "0.1.0", "kinds": {"noop": "1"}, "slots": 8}
+HELLO = {"version": __version__, "kinds": {"noop": "1"}, "slots": 8}
 
 
 class ScriptedWorker:

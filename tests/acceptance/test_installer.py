@@ -214,9 +214,8 @@ def upgrade(owner: Owner, address: str) -> None:
     """Let an old worker suggest the line, and run that first with an altered package and then with the real one."""
     machine = owner.machine
     old = make_old(machine.installation)
-    worker = owner.start_worker(f"{owner.launcher} {OPTIONS}")
-    line = owner.wait_for_output(worker, r"and this worker 0\.0\.1\.\n.*\n.* run: (sh -c .*)\n")[1]
-    owner.stop_worker()
+    refusal = owner.run(f"{owner.launcher} {OPTIONS}", code=4)
+    line = re.search(r"To upgrade, run: (sh -c .*)\n", refusal)[1]
 
     (package,) = machine.index.glob("ada_url-*")
     original = package.read_bytes()

@@ -12,6 +12,7 @@ import trio
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
+from swarm import __version__
 from swarm.api.client import open_api_client
 from swarm.errors import ApiError
 from swarm.model import RefusalCode
@@ -57,7 +58,9 @@ def test_relay_on_another_address_of_localhost_never_sees_the_api_key(scene: Sce
     directory = scene.directory / "alice"
     identity = scene.closing.enter_context(open_identity(directory))
     link = JoinLink(url=f"http://localhost:{root.port}", invite=None, key_id=None)
-    join = partial(open_api_client, link, identity, Hello(version="0.1.0", kinds={"noop": "1"}), directory=directory)
+    join = partial(
+        open_api_client, link, identity, Hello(version=__version__, kinds={"noop": "1"}), directory=directory
+    )
     resolver = Resolver()
     seen = bytearray()
 

@@ -105,7 +105,7 @@ def test_operator_can_pause_quarantine_revoke_and_fail(scene: Scene) -> None:
     until(lambda: _has_session(revoked), "the readmitted worker to connect", guard=[revoked.process])
     assert revoked.listing()["address"] == assignee
 
-    actions = [line.split("\t")[1:3] for line in _root(root, "acts").splitlines()]
+    actions = [line.split("\t")[1:3] for line in _root(root, "history").splitlines()]
     assert [action for _, action in actions] == [
         "admitted", "failed", "revoked", "quarantine_lifted", "quarantined", "resumed", "paused"
     ]  # fmt: skip

@@ -76,7 +76,7 @@ async def backend(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
 
     async with open_kubo_store(daemon.multiaddr, inline=ledger, clock=clock) as store:
         yield Backend(store=store, clock=clock, lose=lose, corrupt=corrupt_in_kubo)
-        await store.collect([], min_age_s=-1)
+        await store.sweep([], min_age_s=-1)
 
 
 @pytest.fixture
@@ -199,17 +199,17 @@ async def test_delete_removes_block(store: RootStore) -> None:
     assert not await store.delete(cid)
 
 
-async def test_collect_keeps_referenced_and_recent_blocks(backend: Backend) -> None:
+async def test_sweep_keeps_referenced_and_recent_blocks(backend: Backend) -> None:
     store = backend.store
     referenced = os.urandom(2 * LEAF_BYTES)
-    root = await put(store, referenced)
+    await put(store, referenced)
     old, again = await put(store, b"old"), await put(store, b"old, put again")
     backend.clock.now += 7200
     await put(store, b"old, put again")
     fresh = await put(store, b"fresh")
-    assert await store.collect([root, raw_cid(INLINE), raw_cid(b"absent")]) == (1, 3)
+    assert await store.sweep({*build(referenced).blocks, raw_cid(INLINE), raw_cid(b"absent")}) == (1, 3)
     assert await absent(store, *build(referenced).blocks, again, fresh, old) == [old]
-    assert await store.collect([root], min_age_s=0) == (2, 19)
+    assert await store.sweep(build(referenced).blocks, min_age_s=0) == (2, 19)
 
 
 async def test_recent_block_is_missing_after_removal(store: RootStore) -> None:
@@ -219,17 +219,17 @@ async def test_recent_block_is_missing_after_removal(store: RootStore) -> None:
         await store.missing([(deleted, 8)])
     assert await store.delete(deleted)
     assert await store.missing([(deleted, 7), (collected, 9)]) == [deleted]
-    assert await store.collect([], min_age_s=-1) == (1, 9)
+    assert await store.sweep([], min_age_s=-1) == (1, 9)
     assert await store.missing([(collected, 9)]) == [collected]
 
 
-async def test_collect_keeps_recently_checked_file(backend: Backend) -> None:
+async def test_sweep_keeps_recently_checked_file(backend: Backend) -> None:
     """An old upload whose task has just completed is not yet in the collector's ledger snapshot."""
     data = os.urandom(2 * LEAF_BYTES)
     cid = await put(backend.store, data)
     backend.clock.now += 7200
     assert await backend.store.missing([(cid, None)]) == []
-    assert await backend.store.collect([]) == (0, 0)
+    assert await backend.store.sweep([]) == (0, 0)
     assert await backend.store.read(cid, len(data)) == data
 
 
@@ -258,7 +258,7 @@ async def test_blocks_survive_kubo_gc(kubo: Kubo, tmp_path: Path) -> None:
         await put(store, data)
         kubo.command("repo", "gc")
         assert await store.read(dag.root, len(data)) == data
-        await store.collect([], min_age_s=0)
+        await store.sweep([], min_age_s=0)
 
 
 @pytest.mark.kubo
@@ -313,12 +313,12 @@ async def test_batched_blocks_are_readable_individually(backend: Backend) -> Non
         await store.put_many([(raw_cid(b"asked"), b"given")])
 
 
-async def test_collect_keeps_recently_checked_blocks_of_batch(backend: Backend) -> None:
+async def test_sweep_keeps_recently_checked_blocks_of_batch(backend: Backend) -> None:
     blocks = {raw_cid(data): data for data in (b"old", b"relied on", b"on this, too")}
     await backend.store.put_many(blocks.items())
     backend.clock.now += 7200
     assert await backend.store.missing([(raw_cid(b"relied on"), 9), (raw_cid(b"on this, too"), 12)]) == []
-    assert await backend.store.collect([]) == (1, 3)
+    assert await backend.store.sweep([]) == (1, 3)
     assert await absent(backend.store, *blocks) == [raw_cid(b"old")]
 
 

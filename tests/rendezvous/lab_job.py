@@ -4,6 +4,7 @@ from typing import NamedTuple
 
 from harness.api import ApiHarness, Caller, Worker
 from rendezvous.ledger.code_senders import AllowCode
+from swarm import __version__
 from swarm.content.call_reports import Raised, encode_report
 from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.cid import raw_cid
@@ -33,8 +34,8 @@ async def start_lab(api: ApiHarness) -> Lab:
     submitted = (await carol.post("/v1/tasks", {"tasks": tasks, "name": "lab sweep"})).data
 
     def build_hello(name, version):
-        fields = {"name": name, "resources": Resources(cores=2), "has_optional_urls": True}
-        return Hello(version="0.3.0", kinds={KIND: version}, slots=256, **fields)
+        fields = {"name": name, "resources": Resources(cores=2)}
+        return Hello(version=__version__, kinds={KIND: version}, slots=256, **fields)
 
     broken = await api.worker("broken")
     (grant,) = (await broken.poll(want=1, hello=build_hello(BROKEN, "0123456789ab")))["grants"]
@@ -56,8 +57,8 @@ async def start_sent_code(api: ApiHarness) -> tuple[str, str]:
     """Start two workers that accept code, and submit a call that brings ``BUNDLE``. Return its job and task."""
     await api.server.ledger.call(AllowCode(owner="operator", who="operator"))
     for name, labels in (("lent", ()), ("choosy", ("code-from:carol", f"code-from:{MARKUP}"))):
-        fields = {"name": name, "labels": labels, "resources": Resources(cores=2), "has_optional_urls": True}
+        fields = {"name": name, "labels": labels, "resources": Resources(cores=2)}
         worker = await api.worker(name)
-        await worker.poll(hello=Hello(version="0.3.0", kinds={CODE_KIND: "1"}, slots=256, **fields))
+        await worker.poll(hello=Hello(version=__version__, kinds={CODE_KIND: "1"}, slots=256, **fields))
     submitted = (await api.operator.post("/v1/tasks", {"tasks": [build_sent_call(BUNDLE)]})).data
     return submitted["job"], submitted["tasks"][0]["id"]

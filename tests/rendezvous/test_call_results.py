@@ -14,6 +14,7 @@ import pytest
 from anyio.from_thread import start_blocking_portal
 
 from harness.api import ApiHarness, running_api
+from swarm import __version__
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.content.calls import Call
@@ -54,7 +55,7 @@ async def finish_calls(api: ApiHarness, *values: object) -> str:
     tasks = [{"kind": KIND, "spec": spec, "meta": {"call": spec.number}, "max_attempts": 1} for spec in specs]
     job: str = (await api.operator.post("/v1/tasks", {"tasks": tasks})).data["job"]
     worker = await api.worker(job)
-    hello = Hello(version="0.1.0", kinds={KIND: "1"}, has_optional_urls=True)
+    hello = Hello(version=__version__, kinds={KIND: "1"})
     for grant, value in zip((await worker.poll(want=8, hello=hello))["grants"], values, strict=True):
         if isinstance(value, Exception):
             lease = {"task": grant["task"]["id"], "fence": grant["fence"]}

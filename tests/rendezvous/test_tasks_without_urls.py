@@ -20,7 +20,7 @@ from swarm.errors import ApiError
 from swarm.executors.base import Execution, Executor, Tools
 from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import parse_join_link
-from swarm.wire import Hello, NewTask, TaskBody, encode
+from swarm.wire import NewTask, TaskBody, encode
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 
@@ -44,17 +44,6 @@ async def run_with_worker(
             nursery.start_soon(lambda: run(settings, parse_join_link(url), identity, stops=stops, executors=executors))
             await trio.to_thread.run_sync(requester, abandon_on_cancel=True)
             nursery.cancel_scope.cancel()
-
-
-async def test_released_clients_get_a_placeholder_url(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
-        await api.submit(api.operator, kind="fn.words", urls=(), meta={"call": 3})
-
-        (released,) = (await api.operator.get("/v1/tasks", User_Agent="python-httpx/0.28.1")).data["items"]
-        with Client(api.url, api.operator.key) as client:
-            (current,) = await asyncio.to_thread(list, client.tasks())
-
-        assert (released["urls"], current.urls) == (["task://fn.words/3"], ())
 
 
 def test_released_root_is_reported_as_too_old() -> None:
@@ -106,15 +95,3 @@ async def test_tasks_without_urls_are_executed_and_read(tmp_path: Path) -> None:
         await asyncio.to_thread(
             trio.run, run_with_worker, api.url, tmp_path / "worker", {"words": CountWords()}, request
         )
-
-
-async def test_released_worker_gets_no_task_without_urls(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
-        released, current = await api.worker("alice"), await api.worker("bob")
-        await released.poll(hello=Hello(version="0.1.0", kinds={"noop": "1"}))
-        submitted = (await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop"}]})).data
-        task = submitted["tasks"][0]["id"]
-
-        assert "too old for tasks without URLs" in submitted["warnings"][0]
-        assert not (await released.poll(want=1, offers=[task])).get("grants")
-        assert [grant["task"]["id"] for grant in (await current.poll(want=1))["grants"]] == [task]

@@ -73,25 +73,6 @@ def test_workers_do_not_pair_up_with_sites(fleet):
 
 
 @pytest.mark.slow
-def test_older_worker_gets_its_share_and_claims_no_offer_to_another(fleet):
-    alice, *_ = fleet.workers.values()
-    restart(fleet, [alice], hello=msgspec.structs.replace(alice.hello, version="0.5.0"))
-    announced = alice.state.announced
-
-    def read_as_released(announcement, now):
-        offers = tuple(msgspec.structs.replace(offer, recipient=None) for offer in announcement.offers)
-        announced(msgspec.structs.replace(announcement, offers=offers), now)
-        alice.state.offers.close(announcement.closed)
-
-    alice.state.announced = read_as_released
-    tasks = fleet.submit([HOST] * 30)
-    fleet.run(27.0)
-
-    assert count_shares(fleet, tasks) == [10, 10, 10]
-    assert fleet.root.counts["claims"] <= 30
-
-
-@pytest.mark.slow
 def test_worker_that_cannot_run_the_pages_does_not_hold_them_up(fleet):
     alice, *_ = fleet.workers.values()
     restart(fleet, [alice], hello=msgspec.structs.replace(alice.hello, kinds={"noop": "1"}))

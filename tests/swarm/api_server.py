@@ -15,9 +15,8 @@ import trio_websocket
 from trio_websocket import ConnectionClosed
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.content.car import CAR_TYPE, is_car, read_car
+from swarm.content.bundle import BUNDLE_PREFIX
 from swarm.errors import MalformedInput
-from swarm.model import Cid
 from swarm.net.bind import Bind
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
@@ -67,7 +66,6 @@ class StubServer:
         headers: Additional headers for every HTTP response.
         on_poll: Returns the response to a poll, or None to send nothing.
         upgrades: If false, WebSockets are blocked, as by a proxy.
-        accepts_blocks: If false, sessions do not accept blocks, as with older roots.
         blocks: The blocks received over sessions.
         revoked: The revoked API keys.
         requested_paths: The path of every request and session.
@@ -87,8 +85,7 @@ class StubServer:
         self.headers: list[tuple[str, str]] = []
         self.on_poll: PollHandler = lambda poll: PollResponse(n=poll.n)
         self.upgrades = True
-        self.accepts_blocks = False
-        self.blocks: list[tuple[Cid, bytes]] = []
+        self.bundles: list[bytes] = []
         self.tamper = False
         self.enrolments: list[Enrolment] = []
         self.enrolment_errors: list[str | None] = []
@@ -238,16 +235,14 @@ class StubServer:
                 await request.reject(status, body=body)
                 nursery.cancel_scope.cancel()
                 return
-            socket = await request.accept(
-                extra_headers=[(b"Accept", CAR_TYPE.encode())] if self.accepts_blocks else None
-            )
+            socket = await request.accept()
             self.sessions.append(socket)
             self.notify()
             try:
                 while True:
                     message = await socket.get_message()
-                    if self.accepts_blocks and is_car(message):  # type: ignore[arg-type]
-                        self.blocks += read_car(message)  # type: ignore[arg-type]
+                    if message.startswith(BUNDLE_PREFIX):
+                        self.bundles.append(message)
                         continue
                     poll = decode(message, PollRequest)
                     self.polls.append(poll)

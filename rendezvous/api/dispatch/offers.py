@@ -29,7 +29,6 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
-from rendezvous.policy.versions import knows_recipients
 from swarm.model import Status, TaskId, Transition
 from swarm.wire import Offer, encode
 from swarm.wire.gossip import tag_recipient
@@ -255,11 +254,8 @@ class Offers:
         """Send a worker its offer by gossip, and return False if it needs a direct notice instead."""
         if self.announcer is None or not worker.gossip:
             return False
-        if knows_recipients(worker.facts.versions):
-            offer = msgspec.structs.replace(offer, recipient=tag_recipient(worker.ref.instance, offer.id))
-        elif worker.session is not None:
-            return False
-        return self.announcer.publish(offer)
+        recipient = tag_recipient(worker.ref.instance, offer.id)
+        return self.announcer.publish(msgspec.structs.replace(offer, recipient=recipient))
 
     def _follow_up(self) -> None:
         """Open each overdue offer to any worker that asks. If none does, forget it, so that it is made again."""

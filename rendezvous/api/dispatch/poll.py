@@ -23,7 +23,6 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-import swarm
 from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.families.base import Baselines, Services
 from rendezvous.api.families.spot_checks import SpotChecks
@@ -46,7 +45,6 @@ from rendezvous.ledger.models.ops import (
 )
 from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
-from rendezvous.policy.versions import check_release
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
@@ -155,9 +153,6 @@ class PollHandler:
                     f"poll {poll.n} arrived after poll {last[0]} of the same boot; poll numbers must increase",
                     details={"n": last[0]},
                 )
-            version_error = check_release(poll.hello.version, swarm.__version__) if poll.hello is not None else None
-            if version_error is not None:
-                return version_error
             await self._check_mark(state, poll)
             worker = await self._fleet.get_or_load(ref, payout)
             if poll.hello is not None:
@@ -444,17 +439,6 @@ class PollHandler:
             spread_s=self._fleet.spread_s(),
             roots=self._roots(),
             vouchers=vouchers,
-            accepts_limits=True,
-            accepts_status=True,
-            accepts_rendering=True,
-            accepts_network=True,
-            accepts_transports=True,
-            accepts_optional_urls=True,
-            accepts_failure_reports=True,
-            accepts_resources=True,
-            accepts_idle_jobs=True,
-            accepts_preparations=True,
-            accepts_round_trip=True,
         )
 
 

@@ -119,7 +119,7 @@ class CallSampler:
         """Return the groups that have too few workers to settle a dispute, because some have yet to reconnect."""
         if not groups or self._clock() - self._started_at > LIVE_S:
             return set()
-        live = {worker.ref: worker.facts for worker in self._fleet.live() if not worker.facts.needs_urls}
+        live = {worker.ref: worker.facts for worker in self._fleet.live()}
         scarce = {group for group in groups if _count_workers(group, live.values()) < MAX_WORKERS}
         if not scarce:
             return scarce

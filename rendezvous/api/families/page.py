@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -18,14 +17,10 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
 from rendezvous.store.received import Received
-from swarm.content.steps import TEMPLATES
 from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.urls.canonical import canonical, canonical_with_fragment
 from swarm.wire import NewTask, Submission
-
-#: The versions of the ``crawl-page`` executor whose spec has no ``templates``.
-_WITHOUT_TEMPLATES: Final = (None, "1", "2", "3", "4")
 
 
 class PageFamily:
@@ -70,7 +65,6 @@ class PageFamily:
     async def prepare_grants(
         self, granted: Sequence[Granted], versions: Mapping[TaskId, str | None], services: Services, /
     ) -> Sequence[Granted]:
-        granted = [_withhold_templates(grant, versions.get(grant.task.id)) for grant in granted]
         return await attach_baseline(
             granted, store=services.store, ledger=services.ledger, baselines=services.baselines, versions=versions
         )
@@ -79,11 +73,3 @@ class PageFamily:
         self, results: Sequence[DoneItem], worker: WorkerRef, received: Received, services: Services, /
     ) -> Sequence[DoneItem | Refusal]:
         return await follow_all(results, worker=worker, store=services.store, ledger=services.ledger, received=received)
-
-
-def _withhold_templates(grant: Granted, version: str | None) -> Granted:
-    """Let an older worker read the page alone, because it would reject the spec."""
-    if TEMPLATES not in grant.task.spec or grant.task.kind != crawl.KIND or version not in _WITHOUT_TEMPLATES:
-        return grant
-    spec = {name: value for name, value in grant.task.spec.items() if name != TEMPLATES}
-    return replace(grant, task=replace(grant.task, spec=spec))

@@ -123,6 +123,7 @@ class Route:
         media: the content type, if the response is not a JSON envelope.
         limited: whether the rate limit applies. Health checks are exempt.
         enveloped: whether the response struct includes its own envelope.
+        has_hello: whether the body may state a worker's version, which the root must admit.
     """
 
     method: str
@@ -139,6 +140,7 @@ class Route:
     max_body_bytes: int = DEFAULT_BODY_BYTES
     limited: bool = True
     enveloped: bool = False
+    has_hello: bool = False
 
     @functools.cached_property
     def body(self) -> type[msgspec.Struct] | None:

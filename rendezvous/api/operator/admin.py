@@ -199,7 +199,7 @@ async def admit(server: ApiServer, call: Posted[AdmitCall]) -> Admitted | Refusa
     return Admitted(owner=body.owner)
 
 
-# Older endpoints, kept as aliases for /v1/rules
+# Shorthands for /v1/rules
 
 PauseCall = ResumeCall = QuarantineCall = UnquarantineCall = RuleCall
 HostText, MAX_QUARANTINE_S, host_named = rules.HostText, rules.MAX_QUARANTINE_S, rules.host_named
@@ -208,7 +208,7 @@ HostText, MAX_QUARANTINE_S, host_named = rules.HostText, rules.MAX_QUARANTINE_S,
 async def _change_rule(
     server: ApiServer, call: Posted[RuleCall], change: Change, kind: str, response_type: type[T], **overrides: Any
 ) -> T | Refusal:
-    """Set or remove a rule, and respond in the older endpoint's format."""
+    """Set or remove a rule, and respond in the shorthand's format."""
     rule = await change(server, call.identity.owner, copy_as(RuleCall, call.body, kind=kind))
     if isinstance(rule, Refusal):
         return rule

@@ -1,7 +1,7 @@
 """Operator rules (``/v1/rules``): pauses, quarantines, anti-affinity and version pins.
 
 ``KINDS`` defines the fields of each kind of rule and the functions that set and remove it. The ledger stores each rule
-with its operator and reason. The older endpoints in ``admin`` are aliases for these.
+with its operator and reason. The endpoints in ``admin`` are shorthands for these.
 """
 
 from __future__ import annotations

@@ -21,6 +21,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import NoteElsewhere, RemoveWorker
 from rendezvous.ledger.readers.workers import SpotChecked
 from rendezvous.ledger.state.live_workers import LIVE_S
+from rendezvous.policy.versions import WORKER
 from swarm.content.calls import CODE_KIND, SENDER_LABEL_PREFIX, accepts_sender
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode
@@ -53,7 +54,7 @@ class _OwnerFields(Response, frozen=True, kw_only=True):
     earnings: EarningsView | None = None
     #: Its peers and the number of tasks that arrived by gossip, as it last reported them. Absent while it is offline.
     network: NetworkStatus | None = None
-    #: The cores that it offers to function calls, and how many of them have one. Older workers do not report cores.
+    #: The cores that it offers to function calls, and how many of them have one.
     cores: int | None = None
     busy_cores: int | None = None
     #: The number of its active tasks that are function calls. Absent if it runs no functions.
@@ -145,10 +146,10 @@ def view(
         active=active,
         last_seen_s=round(max(0.0, server.wall() - worker.seen_at), 1) if worker.seen_at else None,
         peer_id=worker.peer_id,
-        version=hello.version if hello else None,
+        version=worker.facts.versions.get(WORKER),
         kinds=hello.task_kinds if hello else {},
         labels=hello.labels if hello else (),
-        region=hello.region if hello else None,
+        region=worker.facts.region,
         found_right=checked.right,
         refuted=checked.refuted,
         gossip=(worker.gossip or worker.network.gossip) and live,
@@ -156,7 +157,7 @@ def view(
         stats=worker.stats,
         name=worker.facts.name,
         filter=worker.facts.filter,
-        stall=worker.stall if live else None,
+        stall=worker.stall if live or worker.is_refused else None,
         is_trusted=worker.ref.address in server.fleet.trusted,
         network=worker.network if live else None,
         cores=None if cores is None else cores.total,

@@ -233,7 +233,6 @@ def _mark_task(task: NewTask, options: RequestOptions, digest: str) -> NewTask:
     if len(task.requires.labels) == MAX_REQUIRED_LABELS:
         raise MalformedInput(f"tasks with request options can require at most {MAX_REQUIRED_LABELS - 1} labels")
     label = REQUESTS_LABEL if options.login is None else LOGIN_LABEL
-    # The kind keeps these options from older workers, which cannot decode them.
     if options.is_exchange != (task.kind == EXCHANGE_KIND):
         raise MalformedInput(f"is_exchange must be set for {EXCHANGE_KIND} tasks, and only for them")
     return msgspec.structs.replace(
@@ -368,13 +367,10 @@ def _tier_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]
 
 
 def _worker_warnings(server: ApiServer, submission: Submission, owner: str) -> Iterable[str]:
-    kinds, tasks = server.fleet.kinds(), submission.tasks
+    tasks = submission.tasks
     if submission.trusted_only and not any(worker.facts.is_trusted for worker in server.fleet.live()):
         yield "no trusted worker is live; the job will wait until one joins"
         return
-    runnable = {kind for worker in server.fleet.live() if not worker.facts.needs_urls for kind in worker.facts.kinds}
-    for kind in sorted({task.kind for task in tasks if not task.urls and task.kind in kinds} - runnable):
-        yield f"the live workers that run {kind} tasks are too old for tasks without URLs; upgrade them"
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
         if not server.fleet.anyone_fits(kind, requires, owner=owner):
             yield _describe_missing_worker(server, kind, requires, owner)

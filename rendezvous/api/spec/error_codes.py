@@ -45,7 +45,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "public_status": frozenset({_C.NOT_FOUND}),
     "public_status_page": frozenset({_C.NOT_FOUND}),
     "change_rules": frozenset({_C.BAD_URL}),
-    "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE, _C.VERSION_UNSUPPORTED},
+    "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE},
     "complete": _NOT_HELD
     | {
         _C.IPFS_UNAVAILABLE,
@@ -109,7 +109,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
     "submit": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH},
     "tasks": frozenset({_C.NOT_FOUND}),
-    "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN, _C.VERSION_UNSUPPORTED}),
+    "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
     "upload_output": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
@@ -126,6 +126,7 @@ def refusals(route: Route) -> dict[int, list[RefusalCode]]:
         codes.add(_C.RATE_LIMITED)
     if route.roles != ANYONE:
         codes |= {_C.UNAUTHORIZED, _C.KEY_REVOKED, _C.FORBIDDEN, _C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}
+        codes.add(_C.VERSION_UNSUPPORTED)
     if route.body is not None or route.raw:
         codes.add(_C.BODY_TOO_LARGE)
     if "{" in route.path:

@@ -12,7 +12,6 @@ from typing import Final
 
 import structlog
 
-import swarm
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.http.auth import digest_of, new_key
 from rendezvous.api.http.request import CustomResponse, Posted
@@ -20,7 +19,6 @@ from rendezvous.api.operator.workers import sync_trusted_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Enrol
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.versions import check_release
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.protocol.local_proof import PROOF_PREFIX, is_valid_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, check_enrolment, compute_digest
@@ -29,7 +27,6 @@ from swarm.wire import Enrolled, Enrolment
 log = structlog.get_logger()
 
 #: An enrolment that waits this long for its turn gets a retry delay, shortly before the worker's request times out.
-#: Released workers try only twice, so they must keep their place for as long as possible.
 MAX_WAIT_S: Final = 8.0
 RETRY_AFTER_S: Final = 3.0
 
@@ -58,9 +55,6 @@ async def enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[En
 async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[Enrolled] | Refusal:
     enrolment = call.body
     charter = server.publisher.charter
-    version_error = check_release(enrolment.hello.version, swarm.__version__) if enrolment.hello is not None else None
-    if version_error is not None:
-        return version_error
     if charter.admission == "invite" and enrolment.invite is None:
         return _NOT_INVITED
     if charter.admission == "allowlist" and enrolment.address not in charter.allowed:

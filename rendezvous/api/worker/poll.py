@@ -1,6 +1,6 @@
 """The two transports for polls: a WebSocket session (``GET /v1/session``) and plain HTTP (``POST /v1/turns``).
 
-A session handles its messages in order. A worker may send result blocks, as a compressed bundle or a CAR, before the
+A session handles its messages in order. A worker may send result blocks, as a compressed bundle, before the
 poll that reports them. They get no response: any block that could not be stored is reported as missing in the poll
 response. Messages initiated by the root are in ``dispatch.sessions``.
 """
@@ -29,14 +29,14 @@ from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.versions import check_hello
 from rendezvous.fleet.duplicates import MAX_COPIES, RETRY_AFTER_S
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.received import NOTHING_RECEIVED, receive_bundle
-from swarm.content.bundle import BUNDLE_HEADER, BUNDLE_PREFIX, BUNDLE_TYPE, read_bundle
-from swarm.content.car import CAR_TYPE, is_car, read_car
-from swarm.errors import MalformedInput, SwarmError
+from swarm.content.bundle import BUNDLE_PREFIX, read_bundle
+from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode
-from swarm.protocol.poll import Frame, PollRejected, PollRequest, PollResponse
+from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_POLL_BYTES, decode
 from swarm.wire.workers import DUPLICATE_IDENTITY
 
@@ -78,9 +78,6 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
     if is_duplicated and server.sessions.count(call.identity) >= MAX_COPIES:
         return _DUPLICATE
     socket = web.WebSocketResponse(heartbeat=HEARTBEAT_S, compress=False, max_msg_size=MAX_POLL_BYTES + _MARGIN_BYTES)
-    if server.store.is_local:  # with Kubo, CARs go over HTTP so that workers notice outages and stop claiming
-        socket.headers["Accept"] = CAR_TYPE
-    socket.headers[BUNDLE_HEADER] = BUNDLE_TYPE
     await socket.prepare(call.request)
     session = Session(socket, call.identity, call.request.transport)
     if is_duplicated:  # only its first poll shows which copy has connected
@@ -92,7 +89,7 @@ async def session(server: ApiServer, call: Call) -> web.StreamResponse | Refusal
     messages: asyncio.Queue[WSMessage | None] = asyncio.Queue(MAX_READ_AHEAD)
     read_task = asyncio.create_task(_read_messages(socket, messages))
     try:
-        await _serve_session(server, session, worker, messages)
+        await _serve_session(server, call, session, worker, messages)
     finally:
         read_task.cancel()
         server.sessions.discard(session)
@@ -132,27 +129,24 @@ async def _read_messages(socket: web.WebSocketResponse, messages: asyncio.Queue[
 
 
 async def _serve_session(
-    server: ApiServer, session: Session, worker: Worker, messages: asyncio.Queue[WSMessage | None]
+    server: ApiServer, call: Call, session: Session, worker: Worker, messages: asyncio.Queue[WSMessage | None]
 ) -> None:
     errors = 0
     with structlog.contextvars.bound_contextvars(worker=worker.ref.address):
         while (message := await messages.get()) is not None:
             session.busy_since = min(session.busy_since, time.monotonic())  # an upload counts towards its poll
             try:
-                if isinstance(message.data, bytes) and (message.data.startswith(BUNDLE_PREFIX) or is_car(message.data)):
+                if isinstance(message.data, bytes) and message.data.startswith(BUNDLE_PREFIX):
                     with server.fleet.load_meter.track_request():
                         await _store_blocks(server, session, message.data)
                     continue
-                poll = _parse_poll(message)
+                response = await _respond(server, call, session, worker, message)
             except MalformedInput as exc:
                 errors += 1
                 if errors > MAX_INVALID_MESSAGES:
                     session.close(CLOSE_POLICY, "too many invalid messages")
                     return
-                response: Frame = PollRejected(n=0, error=error_body(Refusal(RefusalCode.BAD_REQUEST, str(exc))))
-            else:
-                reply = await _handle_poll(server, session, worker, poll)
-                response = PollRejected(n=poll.n, error=error_body(reply)) if isinstance(reply, Refusal) else reply
+                response = PollRejected(n=0, error=error_body(Refusal(RefusalCode.BAD_REQUEST, str(exc))))
             session.busy_since = math.inf
             try:
                 await session.send(response)
@@ -162,38 +156,41 @@ async def _serve_session(
 
 
 async def _store_blocks(server: ApiServer, session: Session, message: bytes) -> None:
-    """Verify and store the blocks of a bundle or CAR.
+    """Verify and store the blocks of a bundle.
 
     Raises:
         MalformedInput: the message is invalid.
     """
-    is_bundle = message.startswith(BUNDLE_PREFIX)
-    blocks = read_bundle(message) if is_bundle else read_car(message)
+    blocks = read_bundle(message)
     if server.limiter.charge_key(session.caller.digest) is not None:
         return
     server.metrics.count("swarm_uploaded_blocks_total", len(blocks), via="bundle")
     await session.take_received().save_briefly(server.store)
-    if is_bundle:
-        received = receive_bundle(blocks, server.store)
-        session.set_received(received)
-        if server.store.is_local:  # a remote store must not hold up the session's polls
-            await received.wait_until_saved()
-        return
-    try:
-        await server.store.put_many(blocks)
-    except SwarmError as exc:
-        log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
+    received = receive_bundle(blocks, server.store)
+    session.set_received(received)
+    if server.store.is_local:  # a remote store must not hold up the session's polls
+        await received.wait_until_saved()
 
 
-def _parse_poll(message: WSMessage) -> PollRequest:
+async def _respond(
+    server: ApiServer, call: Call, session: Session, worker: Worker, message: WSMessage
+) -> PollResponse | PollRejected:
+    """Decode and handle a poll.
+
+    Raises:
+        MalformedInput: the message is invalid.
+    """
     if message.type not in {WSMsgType.BINARY, WSMsgType.TEXT}:
         raise MalformedInput(f"unexpected message type {message.type.name}; polls must be text or binary")
     raw = message.data.encode() if isinstance(message.data, str) else message.data
+    if refusal := await check_hello(server, call.request, call.caller, raw):
+        return PollRejected(n=0, error=error_body(refusal))
     poll = decode(raw, PollRequest, max_bytes=MAX_POLL_BYTES)
     error = find_unstorable(raw, poll)
     if error is not None:
         raise MalformedInput(error)
-    return poll
+    reply = await _handle_poll(server, session, worker, poll)
+    return PollRejected(n=poll.n, error=error_body(reply)) if isinstance(reply, Refusal) else reply
 
 
 async def _handle_poll(

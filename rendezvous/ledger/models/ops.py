@@ -52,7 +52,7 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     kept_digest: str | None = None
     #: The task's own request options, in the same form as ``Submit.request``.
     request: tuple[str, str] | None = None
-    #: See ``TaskBody.trusts_rows``. It is not part of ``spec``, where older workers would reject it.
+    #: See ``TaskBody.trusts_rows``.
     trusts_rows: bool = False
     #: See ``TaskBody.is_isolated``.
     is_isolated: bool = False
@@ -474,10 +474,9 @@ class ArchiveTasks(Operation[int], frozen=True, kw_only=True):
 
 
 class ClearLanes(Operation[None], frozen=True, kw_only=True):
-    """Delete these host queues if they are empty. ``last_event`` is accepted for compatibility and ignored."""
+    """Delete these host queues if they are empty."""
 
     lanes: tuple[int, ...]
-    last_event: int = 0
 
 
 class HoldHost(Operation[None], frozen=True, kw_only=True):

@@ -259,19 +259,12 @@ class WorkerReader(Reader):
         rows = self._database.rows(sql)
         return {WorkerRef(row.address, row.instance): row.tasks for row in rows}
 
-    def holds_host(self, worker: WorkerRef, host: str) -> bool:
-        """Return True if a worker has an active task for this host. Kept for compatibility."""
-        return bool(self._held_of_host(worker, host))
-
     def predates_crawl_delay(self, worker: WorkerRef, host: str) -> bool:
         """Return True if a worker holds a task that was granted before the host's crawl delay was known.
 
         Other workers may have been granted tasks at the same time. Once the delay is known, only one grant is active at
         a time, so a second active grant or a later change to the bucket shows that this grant predates the delay.
         """
-        return any(row.outran for row in self._held_of_host(worker, host))
-
-    def _held_of_host(self, worker: WorkerRef, host: str) -> list[Any]:
         sql = """
             SELECT unfinished IS NULL OR unfinished > 1 OR granted_at < refilled_at AS outran
             FROM tasks
@@ -281,7 +274,8 @@ class WorkerReader(Reader):
             WHERE tasks.status = 'active' AND workers.address = :address AND workers.instance = :instance
                 AND hosts.host = :host
         """
-        return self._database.rows(sql, address=worker.address, instance=worker.instance, host=host)
+        rows = self._database.rows(sql, address=worker.address, instance=worker.instance, host=host)
+        return any(row.outran for row in rows)
 
 
 def _can_pay_again(row: Any) -> bool:

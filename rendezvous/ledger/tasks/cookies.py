@@ -102,8 +102,7 @@ def attach_secrets(tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
         # The requester keeps the cookies, but a worker uses the given User-Agent only with a jar.
         task = msgspec.structs.replace(task, cookies=(), login_agent=agent)
     if request is not None and (request.is_exchange or not request.cookie_jar):
-        # Older workers reject this field, and its default is not transmitted.
-        return msgspec.structs.replace(task, request=msgspec.structs.replace(request, cookie_jar=True))
+        return msgspec.structs.replace(task, request=request)
     if task.is_isolated and (request is None or request.login is None):
         return msgspec.structs.replace(task, request=request)
     jar = Jar(tx, row.job, _get_digest(task), _get_host(row))
@@ -130,7 +129,7 @@ def save_cookies(tx: Transaction, op: SaveCookies) -> CookiesSaved | Refusal:
     if isinstance(jar, Refusal):
         return jar
     request = request_of(tx, jar.job, {REQUEST_DIGEST_KEY: jar.digest}) if jar.digest else None
-    if request is not None and request.is_exchange:  # older workers report the cookies of an exchange too
+    if request is not None and request.is_exchange:  # the requester keeps those cookies
         return CookiesSaved(dropped=0)
     related = [cookie for cookie in op.cookies if _is_related(cookie.domain.lstrip("."), jar.host)]
     return CookiesSaved(dropped=jar.merge(related, protected=jar.load_login().cookies))

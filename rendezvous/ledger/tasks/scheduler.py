@@ -24,7 +24,6 @@ from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
 from rendezvous.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
 from rendezvous.policy.eligibility import (
     IS_INSTALLING,
-    NEEDS_URLS,
     OTHER_SENDERS,
     Requirements,
     WorkerFacts,
@@ -316,7 +315,7 @@ class ReadyTasks:
         worker = claimant.poll.worker.n
         return any((self._skipped, self._has_underpaid, claimant.poll.op.facts.installing)) or any(
             _is_full(claimant, requirements)
-            or check_requirements(requirements, claimant.poll.op.facts) in (NEEDS_URLS, OTHER_SENDERS)
+            or check_requirements(requirements, claimant.poll.op.facts) == OTHER_SENDERS
             or check_size(requirements.resources, claimant.poll.op.facts.resources)
             or claimant.check_room(requirements)
             or worker in requirements.passed_over

@@ -207,14 +207,7 @@ def main() -> int:
         return program.exit_code(exc)
     except KeyboardInterrupt:
         return 130
-    code = program.main(arguments)
-    if code == program.EXIT_VERSION and (parsed := _parse(arguments)) is not None:
-        from swarm.worker.upgrade_notice import describe_upgrade
-
-        settings = load_settings(parsed[1])
-        if notice := describe_upgrade(settings.data.expanduser(), settings.ca_file):
-            click.echo(notice, err=True)
-    return code
+    return program.main(arguments)
 
 
 if __name__ == "__main__":

@@ -77,7 +77,7 @@ def resume(**options: Any) -> None:
 
 
 def _takes_no_tasks(saved: WorkerStatus) -> bool:
-    return saved.version is not None and saved.state not in ("idle", "working")  # 0.2.0 has no version, and no pause
+    return saved.state not in ("idle", "working")
 
 
 def _is_freed(saved: WorkerStatus) -> bool:

@@ -12,7 +12,7 @@ import json
 import os
 import pkgutil
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 import click
@@ -217,15 +217,28 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         from swarm.cli.worker.link import last_swarm
 
         settings, link = last_swarm(settings, echo=say)
-    start(
-        settings,
-        link,
-        say=say,
-        parser_process=parser,
-        show_status=show_status,
-        options=described,
-        is_default_data=has_default_data(options),
-    )
+    with _explain_refusal(settings, say):
+        start(
+            settings,
+            link,
+            say=say,
+            parser_process=parser,
+            show_status=show_status,
+            options=described,
+            is_default_data=has_default_data(options),
+        )
+
+
+@contextlib.contextmanager
+def _explain_refusal(settings: WorkerSettings, say: Callable[[str], None]) -> Iterator[None]:
+    try:
+        yield
+    except ApiError as exc:
+        if exc.code == RefusalCode.VERSION_UNSUPPORTED:
+            from swarm.cli.worker.refusal import describe_refusal
+
+            say("\n".join(describe_refusal(exc, settings)))
+        raise
 
 
 def _hide(parameter: click.Parameter) -> click.Parameter:

@@ -78,7 +78,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
             yield f"Its last run ended {age(age_s)} ago."
             yield format_status_line(saved)
     elif age_s is None:
-        yield "The worker is running, but has saved no status. Its disk may be full, or it may be an older version."
+        yield "The worker is running, but has saved no status. Its disk may be full."
     else:
         if age_s > 2 * SAVE_INTERVAL_S:
             yield f"This status is {age(age_s)} old. The worker may be suspended, or its disk may be full."

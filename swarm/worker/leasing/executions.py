@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterator
 import attrs
 import trio
 
-from swarm.process.platform import boottime as boottime  # noqa: PLC0414 -- released under this module
 from swarm.worker.leasing.effects import StopReason
 
 

@@ -34,7 +34,7 @@ class Handshake:
 
     def build_hello(self, hello: Hello, stall: Stall | None) -> Hello | None:
         """Return the hello to send, or None if the root has it already."""
-        hello = msgspec.structs.replace(hello, stall=stall, has_optional_urls=True)
+        hello = msgspec.structs.replace(hello, stall=stall)
         return hello if self.must_resend or hello != self.sent_hello else None
 
     def record_sent(self, request: PollRequest) -> None:

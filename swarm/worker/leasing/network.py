@@ -6,7 +6,7 @@ from typing import Final
 
 import attrs
 
-from swarm.protocol.poll import PollRequest, PollResponse
+from swarm.protocol.poll import PollRequest
 from swarm.wire.network import Arrivals, Peers, Transports
 
 #: The weight of the latest poll in the smoothed round trip.
@@ -23,8 +23,6 @@ class NetworkReport:
     peers: Peers | None = None
     transports: Transports | None = None
     arrivals: Arrivals = attrs.field(factory=Arrivals)
-    #: A root of 0.6.0 admits this worker, but rejects a poll with a round trip.
-    _root_accepts_round_trip: bool = attrs.field(default=False, init=False)
     _round_trip_s: float | None = attrs.field(default=None, init=False)
     _sent_transports: Transports | None = attrs.field(default=None, init=False)
     _sent_peers: Peers | None = attrs.field(default=None, init=False)
@@ -37,13 +35,12 @@ class NetworkReport:
         previous_s = duration_s if self._round_trip_s is None else self._round_trip_s
         self._round_trip_s = previous_s + ROUND_TRIP_WEIGHT * (duration_s - previous_s)
 
-    def get_round_trip_s(self) -> float | None:
-        """Return the round trip to report, or None if the root would reject it."""
-        return round(self._round_trip_s or 0.0, 1) if self._root_accepts_round_trip else None
+    def get_round_trip_s(self) -> float:
+        return round(self._round_trip_s or 0.0, 1)
 
     def is_round_trip_news(self, request: PollRequest) -> bool:
         """Return whether the root needs another poll to learn that this worker is far away."""
-        return not request.round_trip_s and (self.get_round_trip_s() or 0.0) >= NOTABLE_ROUND_TRIP_S
+        return not request.round_trip_s and self.get_round_trip_s() >= NOTABLE_ROUND_TRIP_S
 
     def get_new_peers(self) -> Peers | None:
         return self.peers if self.peers != self._sent_peers else None
@@ -54,9 +51,6 @@ class NetworkReport:
     def get_new_arrivals(self) -> Arrivals | None:
         return self.arrivals if self.arrivals != self._sent_arrivals else None
 
-    def record_root_features(self, response: PollResponse) -> None:
-        self._root_accepts_round_trip = response.accepts_round_trip
-
     def record_delivery(self, request: PollRequest) -> None:
         if request.transports is not None:
             self._sent_transports = request.transports
@@ -66,7 +60,6 @@ class NetworkReport:
             self._sent_arrivals = request.arrivals
 
     def forget_root(self) -> None:
-        """Assume that the root knows nothing and is of the previous release, until it responds."""
+        """Assume that the root knows nothing."""
         self._sent_peers, self._sent_arrivals = None, Arrivals()
-        self._root_accepts_round_trip = False
         self._sent_transports = None

@@ -465,10 +465,6 @@ class StateMachine(LeaseTable):
             self.schedule_resend(now, wait_s=min(wait_s, MAX_RETRY_AFTER_S))
             return []
         self._abandon(poll)
-        self.network.forget_root()
-        if poll.request.round_trip_s is not None:  # the root may have been replaced by the previous release
-            self._polls.sent_at = -math.inf
-            return []
         if not poll.reports:
             self.hold("malformed", until=now + MAX_RETRY_DELAY_S)
         return list(self._apply_verdicts(self._reports.isolate(poll.reports, error)))
@@ -488,7 +484,6 @@ class StateMachine(LeaseTable):
         self._polls.in_flight = None
         self.answered_at = now
         self.live_workers, self.spread_s, self.roots = response.live_workers, response.spread_s, response.roots
-        self.network.record_root_features(response)
         self.network.record_delivery(poll.request)
         self.pause(response.paused)
         if self._polls.resend_at < poll.sent_at:  # a resent poll does not measure the round-trip time

@@ -55,26 +55,12 @@ class PutBlocks(Protocol):
         """Close the connection."""
 
 
-class SendBlocks(Protocol):
-    """A function that sends blocks to the root ahead of the next poll, such as ``ApiClient.send_blocks``."""
-
-    async def __call__(self, read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-        """Send the blocks returned by ``read``. Return False if they must go through the IPFS API instead."""
-        ...
-
-
 class SendBundle(Protocol):
     """A function that sends compressed blocks to the root, such as ``ApiClient.send_bundle``."""
 
     async def __call__(self, bundle: bytes, *, via_session: bool) -> bool:
         """Send a bundle. Return False if it must be sent uncompressed instead. May raise ``IpfsUnreachable``."""
         ...
-
-
-async def upload_all(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-    """Decline all blocks, so that they go through the IPFS API. This is the default ``SendBlocks``."""
-    del read, size_bytes
-    return False
 
 
 def retry_delays(rng: random.Random) -> Iterator[float]:
@@ -88,7 +74,6 @@ class BlockSender:
     Args:
         storage: the source of the blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks: sends small results uncompressed, for a program without ``send_bundle``.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
         rng: the source of jitter.
@@ -103,7 +88,6 @@ class BlockSender:
         storage: Storage,
         *,
         open_uploader: Callable[[], PutBlocks],
-        send_blocks: SendBlocks,
         hold: Callable[[str], None],
         resume: Callable[[str], None],
         rng: random.Random,
@@ -120,7 +104,6 @@ class BlockSender:
         self._send_bundle = send_bundle
         self._storage = storage
         self._open_uploader = open_uploader
-        self._send_blocks = send_blocks
         self._hold = hold
         self._resume = resume
         self._rng = rng
@@ -203,9 +186,6 @@ class BlockSender:
     ) -> dict[Key, str]:
         lost: dict[Key, str] = {}
         if await self._send_compressed(records, lost, delivered, via_session=via_session):
-            return lost
-        size_bytes = sum(record.size_bytes for record in records)
-        if via_session and await self._send_blocks(lambda: [*self._decompress(records, lost)], size_bytes=size_bytes):
             return lost
         return await self._send_to_ipfs_api(records)
 

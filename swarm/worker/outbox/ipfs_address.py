@@ -41,7 +41,9 @@ def url_to_multiaddr(url: str) -> str:
 async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bool:
     """Implement ``SendBundle``, unless results go to a separate IPFS API."""
     _, is_root = ipfs_address(api.settings, api.url)
-    return is_root and await api.send_bundle(bundle, via_session=via_session)
+    if is_root:
+        await api.send_bundle(bundle, via_session=via_session)
+    return is_root
 
 
 def open_uploader(api: ApiClient) -> PutBlocks:

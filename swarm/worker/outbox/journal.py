@@ -58,7 +58,7 @@ CREATE TABLE IF NOT EXISTS outcomes (
     PRIMARY KEY (task, fence)
 ) WITHOUT ROWID
 """
-#: Not part of the versioned schema, so that older releases can still open the file.
+#: Created on every start, because a stored file may lack it.
 _ACCEPTED_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS taken (
     task TEXT NOT NULL,

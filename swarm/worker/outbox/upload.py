@@ -33,10 +33,8 @@ from swarm.worker.outbox.block_sender import (
     BlockSender,
     Key,
     PutBlocks,
-    SendBlocks,
     SendBundle,
     retry_delays,
-    upload_all,
 )
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file
@@ -147,7 +145,7 @@ class Uploads:
         journal: persists the outcomes.
         storage: holds their blocks.
         open_uploader: creates an uploader. Each concurrent upload has its own.
-        send_blocks, send_bundle, uses_kubo: see ``BlockSender``.
+        send_bundle, uses_kubo: see ``BlockSender``.
         max_owed_bytes: the backlog above which the worker stops requesting tasks.
         rng: the source of jitter.
         prove: signs completions, if given.
@@ -167,7 +165,6 @@ class Uploads:
         open_uploader: Callable[[], PutBlocks],
         max_owed_bytes: int,
         rng: random.Random,
-        send_blocks: SendBlocks = upload_all,
         prove: Prove | None = None,
         provide: Callable[[Iterable[Cid]], None] = lambda _: None,
         term: Callable[[], int] = lambda: 0,
@@ -189,7 +186,6 @@ class Uploads:
         self._sender = BlockSender(
             storage,
             open_uploader=open_uploader,
-            send_blocks=send_blocks,
             send_bundle=send_bundle,
             hold=hooks.hold,
             resume=hooks.resume,

@@ -69,7 +69,7 @@ CREATE TABLE IF NOT EXISTS vouchers (
     PRIMARY KEY (chain_id, contract, payer, payee, cumulative_wei)
 ) WITHOUT ROWID
 """
-#: Not part of the versioned schema, so that older releases can still open the file.
+#: Created on every start, because a stored file may lack it.
 _IOU_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS ious (
     payer TEXT NOT NULL,

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from harness.free_port import free_port
+from swarm import __version__
 from swarm.client import Client
 from swarm.protocol.signing import peer_id_from_seed
 from tests.fake_api import FakeApi
@@ -26,22 +27,22 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
         await run(tmp_path, "keys", "add", "requester", "carol", "--data", data)
         revoked = await run(tmp_path, "revoke", "carol", "--why", "left the team", "--data", data)
         assert (revoked.code, revoked.out) == (0, "keys revoked: 1; sessions closed: 0; tasks requeued: 0\n")
-        history = await run(tmp_path, "acts", "--data", data)
+        history = await run(tmp_path, "history", "--data", data)
         assert history.out.strip().split("\t")[1:] == ["operator", "revoked", "carol", "left the team"]
 
         paused = await run(tmp_path, "pause", "--host", "Example.com", "--why", "its owner called", "--data", data)
         assert paused.out == "paused: host example.com; to resume, run: swarm-root resume --host example.com\n"
         resumed = await run(tmp_path, "resume", "--host", "example.com", "--data", data)
         assert resumed.out == "resumed: host example.com\n"
-        pinned = await run(tmp_path, "approve-version", "worker", "0.1.0", "--why", "x", "--data", data)
+        pinned = await run(tmp_path, "approve-version", "worker", __version__, "--why", "x", "--data", data)
         assert pinned.out == "worker: only 0.1.0\n"
         assert pinned.err == ""
         rules = await run(tmp_path, "rules", "--data", data)
         assert rules.out == "version\tworker 0.1.0\t\toperator\t\n"
-        mistyped = await run(tmp_path, "approve-version", "wrker", "0.1.0", "--why", "x", "--data", data)
+        mistyped = await run(tmp_path, "approve-version", "wrker", __version__, "--why", "x", "--data", data)
         assert mistyped.err == "warning: no live worker runs wrker; names that can be pinned: worker\n"
         https = running.ready["door"].replace("http://", "https://")
-        plain = await run(tmp_path, "acts", "--url", https, "--key-file", running.ready["operator_key_file"])
+        plain = await run(tmp_path, "history", "--url", https, "--key-file", running.ready["operator_key_file"])
         assert (plain.code, plain.err.splitlines()) == (
             3,
             [f"error: {https}: the server uses plain HTTP, not HTTPS", f"       try {running.ready['door']}"],
@@ -86,14 +87,14 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
 
         api = FakeApi()
         with api.served() as other_url:
-            rejected = await run(tmp_path, "acts", "--url", other_url, "--data", data)
+            rejected = await run(tmp_path, "history", "--url", other_url, "--data", data)
         assert (rejected.code, api.requests) == (2, [])
         assert f"no key for {other_url}:" in rejected.err
         assert f"is for {running.ready['door']}; nothing was sent" in rejected.err
-        same = await run(tmp_path, "acts", "--url", f"{running.ready['door']}/", "--data", data)
+        same = await run(tmp_path, "history", "--url", f"{running.ready['door']}/", "--data", data)
         assert same.code == 0
 
-    unreachable = await run(tmp_path, "acts", "--data", data)
+    unreachable = await run(tmp_path, "history", "--data", data)
     assert unreachable.code == 3
     assert "check that the root is running" in unreachable.err
 
@@ -126,7 +127,7 @@ async def test_system_ca_certificates_are_trusted(tmp_path: Path, monkeypatch: p
     [
         (("revoke", "carol"), "--why"),
         (("fail", "--why", "x"), "TASK"),
-        (("acts",), "swarm-root init"),
+        (("history",), "swarm-root init"),
     ],
 )
 async def test_usage_error_includes_hint(tmp_path: Path, arguments: tuple[str, ...], message: str) -> None:

@@ -35,7 +35,7 @@ def join(root: Root, name: str, peers: dict[str, list[str]] | None, *, p2p: bool
     addrs = ("/ip4/127.0.0.1/tcp/1",) if p2p else ()
     hello = msgspec.structs.replace(HELLO, name=name, peer_id=peer(name), addrs=addrs)
     reported = peers and {peer(other): found_by for other, found_by in peers.items()}
-    assert root.call(worker.poll, hello=hello, peers=reported, **fields)["accepts_network"]
+    root.call(worker.poll, hello=hello, peers=reported, **fields)
     get_entry(root, worker).last_poll = root.stage.server.clock() + TEST_TIMEOUT_S  # stay online in a slow test
     return worker
 
@@ -165,7 +165,7 @@ def test_offline_workers_are_grouped_before_the_others(dashboard: Page, root: Ro
 def test_report_is_kept_until_the_worker_restarts(root: Root) -> None:
     worker = join(root, "dave", {"erin": ["dht"]}, arrivals={"total": 4, "by_gossip": 1}, stats={"tasks_done": 3})
     transports = {peer("erin"): HOLE_PUNCH}
-    assert root.call(worker.poll, transports=transports)["accepts_transports"]
+    root.call(worker.poll, transports=transports)
     root.call(worker.poll, gossip=True)
     entry = get_entry(root, worker)
 

@@ -140,21 +140,12 @@ def test_backup_does_not_upgrade_its_source(world: World, root: RootDirectory, t
     assert store(tmp_path / "backup").get_many(blocks) == blocks
 
 
-def test_backup_does_not_undo_a_rollback(world: World, root: RootDirectory, tmp_path: Path) -> None:
-    store(root.path).unpack()
+def test_backup_copies_both_layouts_and_upgrades_neither(world: World, root: RootDirectory, tmp_path: Path) -> None:
     blocks = write_legacy_blocks(root.blocks) | {raw_cid(SMALL): SMALL}
     before = set(root.blocks.glob("??/*"))
     assert swarm_root("backup", tmp_path / "backup", data=root.path, ledger=located(world)) == 0
     assert set(root.blocks.glob("??/*")) == before
     assert store(tmp_path / "backup").get_many(blocks) == blocks
-
-
-def test_unpack_writes_the_layout_of_earlier_releases(tmp_path: Path) -> None:
-    cid = raw_cid(SMALL)
-    with open_directory(tmp_path) as directory:
-        store(tmp_path).put(cid, SMALL)
-    assert run(["migrate", "--data", str(tmp_path), "unpack"]) == 0
-    assert (directory.blocks / cid[-3:-1] / cid).read_bytes() == SMALL
 
 
 def test_nothing_is_overwritten(

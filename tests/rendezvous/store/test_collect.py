@@ -22,7 +22,6 @@ from rendezvous.ledger.db.migrate import migrate
 from rendezvous.settings import RootSettings
 from rendezvous.store.collect import collect, collect_from
 from rendezvous.store.directory import DirectoryStore
-from rendezvous.store.port import RootStore
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
 from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -100,7 +99,7 @@ class Collector:
         await asyncio.sleep(0)
         if self.error is not None:
             raise self.error
-        return await self._store.collect([], min_age_s=-1.0)
+        return await self._store.sweep([], min_age_s=-1.0)
 
 
 async def test_collection_is_rate_limited(tmp_path: Path) -> None:
@@ -197,14 +196,6 @@ async def test_ledger_scan_does_not_block_event_loop(tmp_path: Path) -> None:
     await asyncio.sleep(0)
     loop_ran.set()
     assert (await collecting)[0] == 1
-
-
-async def test_store_without_sweep_is_still_collected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async with running_api(tmp_path) as api:
-        store = api.server.store
-        monkeypatch.setattr(type(store), "sweep", RootStore.sweep)
-        await store.put_many(list(build(b"tea").blocks.items()))
-        assert await collect_from(store, api.server.ledger.reader, min_age_s=-10.0) == (1, 3)
 
 
 async def test_all_blocks_of_a_large_result_are_kept(tmp_path: Path) -> None:

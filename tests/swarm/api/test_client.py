@@ -25,7 +25,7 @@ from trio.testing import MockClock
 from harness.patience import TEST_TIMEOUT_S
 from swarm.api.calls import call
 from swarm.api.client import MAX_SENT_BYTES, ApiClient, open_api_client
-from swarm.content.cid import raw_cid
+from swarm.content.bundle import BUNDLE_PREFIX
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSettings
 from swarm.net.certificates import trust_certificates
 from swarm.protocol.identity import Identity, open_identity
@@ -37,6 +37,7 @@ from swarm.worker import signing_key
 from tests.fake_api import FakeApi
 from tests.swarm.api_server import StubServer, frame, open_stub_server
 
+BUNDLE = BUNDLE_PREFIX + b"tea"
 HELLO = Hello(version="0.1.0", kinds={"noop": "1"})
 BUSY = (429, frame(error={"code": "rate_limited", "message": "later", "retry_after_s": 0.01}))
 BAD_GATEWAY = (502, b"<html>Bad Gateway</html>")
@@ -420,45 +421,40 @@ async def test_poll_can_be_resent_after_reconnect(server: StubServer, alice: Ide
 
 
 async def test_blocks_are_sent_over_session(server: StubServer, alice: Identity, tmp_path: Path) -> None:
-    server.accepts_blocks = True
-    blocks = [(raw_cid(b"tea"), b"tea"), (raw_cid(b"milk"), b"milk")]
     async with connect(server, alice, tmp_path) as api:
         await api.poll(poll_request(1))
-        assert await api.send_blocks(lambda: blocks, size_bytes=7)
+        await api.send_bundle(BUNDLE, via_session=True)
         await api.poll(poll_request(2))
-        assert server.blocks == blocks
-        assert not await api.send_blocks(lambda: blocks, size_bytes=MAX_SENT_BYTES + 1)
+        assert "/v1/blocks" not in server.requested_paths
+
+        server.canned_responses["/v1/blocks"] = (200, b'{"data": {}}')
+        await api.send_bundle(BUNDLE + bytes(MAX_SENT_BYTES), via_session=True)
+        assert server.bundles == [BUNDLE]
+        assert "/v1/blocks" in server.requested_paths
 
 
 async def test_small_upload_is_held_only_until_its_poll(server: StubServer, alice: Identity, tmp_path: Path) -> None:
-    server.accepts_blocks = True
     async with connect(server, alice, tmp_path) as api:
         await api.poll(poll_request(1))
         stream = api._session._socket._stream
-        await api.send_blocks(lambda: [(raw_cid(b"tea"), b"tea")], size_bytes=3)
+        await api.send_bundle(BUNDLE, via_session=True)
         assert stream.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK)
         await api.poll(poll_request(2))
         assert not stream.getsockopt(trio.socket.IPPROTO_TCP, trio.socket.TCP_CORK)
 
 
-async def test_blocks_are_not_sent_to_older_root(server: StubServer, alice: Identity, tmp_path: Path) -> None:
-    async with connect(server, alice, tmp_path) as api:
-        await api.poll(poll_request(1))
-        assert not await api.send_blocks(lambda: [(raw_cid(b"tea"), b"tea")], size_bytes=3)
-        assert await api.poll(poll_request(2)) == PollResponse(n=2)
-
-
 async def test_blocks_bypass_session_after_it_broke_during_upload(
     server: StubServer, alice: Identity, tmp_path: Path
 ) -> None:
-    server.accepts_blocks = True
     async with connect(server, alice, tmp_path) as api:
         await api.poll(poll_request(1))
-        assert await api.send_blocks(lambda: [(raw_cid(b"tea"), b"tea")], size_bytes=3)
+        await api.send_bundle(BUNDLE, via_session=True)
         await server.sessions[0].aclose(1001)
         await server.until(lambda: len(server.sessions) == 2)
         await api.poll(poll_request(2))
-        assert not await api.send_blocks(lambda: [(raw_cid(b"tea"), b"tea")], size_bytes=3)
+        server.canned_responses["/v1/blocks"] = (200, b'{"data": {}}')
+        await api.send_bundle(BUNDLE, via_session=True)
+        assert "/v1/blocks" in server.requested_paths
 
 
 async def test_successful_poll_resets_backoff(

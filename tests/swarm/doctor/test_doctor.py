@@ -25,6 +25,7 @@ from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import sign_settings
+from swarm.protocol.versions import PROTOCOL_RELEASE
 from swarm.wire import EthereumSettings, PeerSettings, Settings, SwarmSettings, encode
 
 Doctor = Callable[[str | None], tuple[int, list[str]]]
@@ -93,7 +94,11 @@ def _serve(
 
 
 def _settings(
-    *root_urls: str, root: str = __version__, ethereum: EthereumSettings | None = None, network: str = "one"
+    *root_urls: str,
+    root: str = __version__,
+    protocol: str = PROTOCOL_RELEASE,
+    ethereum: EthereumSettings | None = None,
+    network: str = "one",
 ) -> Settings:
     swarm = SwarmSettings(
         name=f"swarm-{network}",
@@ -102,7 +107,7 @@ def _settings(
         admission="open",
         roots=(),
         doors=root_urls,
-        versions={"root": root},
+        versions={"root": root, "protocol": protocol},
     )
     return Settings(peer=None, ethereum=ethereum, swarm=swarm, challenge="")
 
@@ -146,12 +151,18 @@ def test_ledger_time_is_compared(doctor: Doctor, ahead_s: float, expected_code: 
     assert finding in _line(lines, "clock")
 
 
-def test_older_root_is_warning(doctor: Doctor) -> None:
-    with _serve(_settings(root="0.0.7")) as url:
+@pytest.mark.parametrize(
+    ("root", "protocol", "remedy"),
+    [("0.0.7", "1", "upgrade the root"), ("99.0.0", "98.0.0", "upgrade this machine"), ("99.0.0", __version__, None)],
+)
+def test_version_is_wrong_only_if_the_root_does_not_admit_it(
+    doctor: Doctor, root: str, protocol: str, remedy: str | None
+) -> None:
+    with _serve(_settings(root=root, protocol=protocol)) as url:
         code, lines = doctor(url)
-    assert code == 0
-    assert _line(lines, "version").startswith("! warning")
-    assert "the root runs 0.0.7" in _line(lines, "version")
+    assert f"the root runs {root}" in _line(lines, "version")
+    assert _line(lines, "version").startswith("✓ ok") == (code == 0) == (remedy is None)
+    assert (remedy or "") in _line(lines, "version")
 
 
 def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -247,7 +258,7 @@ def test_peer_port_is_checked(doctor: Doctor) -> None:
         for port, expected in ((other.rpartition(":")[2], "✓ ok"), (free_port(), "! warning")):
             addrs = (f"/ip4/127.0.0.1/tcp/{port}/p2p/12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo",)
             peer = PeerSettings(id="12D3KooW", addrs=addrs, ipfs=None, topic="tasks")
-            with _serve(msgspec.structs.replace(_settings(), peer=peer)) as url:
+            with _serve(msgspec.structs.replace(_settings(), peer=peer), upgrade=False) as url:
                 code, lines = doctor(url)
             assert code == 0
             assert lines[-1].startswith(expected)
@@ -255,19 +266,18 @@ def test_peer_port_is_checked(doctor: Doctor) -> None:
 
 
 @pytest.mark.parametrize(
-    ("relay", "upgrade", "expected"),
+    ("upgrade", "expected"),
     [
-        (True, True, "✓ ok       peer port    not needed: gossip is available through a WebSocket on the API port\n"),
-        (True, None, "which could not be tested from here"),
-        (True, False, "! warning  peer port    no gossip: the root's libp2p port is unreachable, and a proxy drops"),
-        (False, True, ": refused) → upgrade the root, or open its --p2p-listen port"),
+        (True, "✓ ok       peer port    not needed: gossip is available through a WebSocket on the API port\n"),
+        (None, "which could not be tested from here"),
+        (False, "! warning  peer port    no gossip: the root's libp2p port is unreachable, and a proxy drops"),
     ],
 )
 def test_closed_peer_port_is_a_problem_only_without_a_websocket(
-    doctor: Doctor, relay: bool, upgrade: bool | None, expected: str
+    doctor: Doctor, upgrade: bool | None, expected: str
 ) -> None:
     addrs = ("/ip4/127.0.0.1/udp/1/quic-v1", "/ip4/127.0.0.1/tcp/99999", f"/dns4/localhost/tcp/{free_port()}")
-    peer = PeerSettings(id="12D3KooW", addrs=addrs, ipfs=None, topic="tasks", relay=relay)
+    peer = PeerSettings(id="12D3KooW", addrs=addrs, ipfs=None, topic="tasks")
     with _serve(msgspec.structs.replace(_settings(), peer=peer), upgrade=upgrade) as url:
         code, lines = doctor(url)
     assert code == 0

@@ -400,7 +400,7 @@ def test_interrupted_upgrade_is_resumed(tmp_path: Path) -> None:
 
 def test_upgrade_is_refused_while_an_earlier_release_runs(tmp_path: Path) -> None:
     write_legacy_blocks(tmp_path)
-    with closing(SmallBlocks(tmp_path / SMALL_FILE, sync=False)), pytest.raises(ConfigurationError, match="is using"):
+    with closing(SmallBlocks(tmp_path / SMALL_FILE)), pytest.raises(ConfigurationError, match="is using"):
         BlockStore(tmp_path, max_bytes=None)
 
 

@@ -31,10 +31,10 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
     assert asked_at[-1] < 120
 
 
-async def test_an_older_root_is_named_once_and_asked_again_after_its_upgrade(autojump_clock):
+async def test_refusal_is_logged_once_and_the_next_session_asks_again(autojump_clock):
     async def update_credit(name):
         if api.sessions == 1:
-            raise ApiError("not_found", "no such route", status=404)
+            raise ApiError("forbidden", "this name is hidden", status=403)
         return CreditView(tasks=0, time_s=0, name=name)
 
     api = SimpleNamespace(connected=True, sessions=1)

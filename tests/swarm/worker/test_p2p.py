@@ -13,17 +13,16 @@ ADDRESSES = ("/dns/root.example/tcp/1", "/ip4/192.88.99.1/tcp/1", "/ip4/192.168.
 
 
 @pytest.mark.parametrize(
-    ("url", "relay", "count"),
+    ("url", "count"),
     [
-        ("http://192.88.99.1:8765", True, 2),
-        ("https://root.example", True, 2),
-        ("http://192.168.1.10:8765", True, 4),
-        ("http://localhost:8765", True, 4),
-        ("https://root.example", False, 4),
+        ("http://192.88.99.1:8765", 2),
+        ("https://root.example", 2),
+        ("http://192.168.1.10:8765", 4),
+        ("http://localhost:8765", 4),
     ],
 )
-def test_private_addresses_of_a_public_root_are_not_dialled(url, relay, count):
-    root = PeerSettings(id="ROOT", addrs=ADDRESSES, ipfs=None, topic="", relay=relay)
+def test_private_addresses_of_a_public_root_are_not_dialled(url, count):
+    root = PeerSettings(id="ROOT", addrs=ADDRESSES, ipfs=None, topic="")
     assert select_root_addresses(root, url) == tuple(f"{address}/p2p/ROOT" for address in ADDRESSES[:count])
 
 

@@ -19,6 +19,7 @@ from swarm.content.cid import LEAF_BYTES, build
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.executors.base import Execution, TaskFailed, Tools
+from swarm.process.platform import boottime
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import Failed, Grant
 from swarm.storage.blocks import BlockStore
@@ -27,7 +28,7 @@ from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.execute import clean, run_grant
 from swarm.worker.leasing.effects import StopReason
-from swarm.worker.leasing.executions import Executions, boottime
+from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.notices import IDLE_LOG_INTERVAL_S, log_idle, why_idle
 from swarm.worker.outbox.ipfs_address import ipfs_address, url_to_multiaddr

@@ -37,7 +37,7 @@ async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock:
             while not logs:  # noqa: ASYNC110 -- the probe runs in a thread, in real time
                 await trio.sleep(CHECK_INTERVAL_S)
             await trio.sleep(3 * WARN_AFTER_S)
-            assert watch.problem == Cause.PEER_PORT_ONLY.describe()
+            assert watch.problem == Cause.PEER_HANDSHAKE.describe()
 
             transports["other-root"] = WEBSOCKET
             await trio.sleep(2 * CHECK_INTERVAL_S)
@@ -45,7 +45,7 @@ async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock:
             nursery.cancel_scope.cancel()
 
     assert [(entry["event"], entry["hint"]) for entry in logs] == [
-        ("root_peer_unreachable", "upgrade the root, or open its --p2p-listen port")
+        ("root_peer_unreachable", Cause.PEER_HANDSHAKE.describe().next_step)
     ]
 
 
@@ -54,4 +54,4 @@ def test_a_proxy_that_httpx_rejects_does_not_end_the_worker(monkeypatch) -> None
     root = PeerSettings(id="root", addrs=(), ipfs=None, topic="tasks")
     settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(self_certified=False))
     api: Any = SimpleNamespace(url=f"http://127.0.0.1:{free_port()}", settings=settings)
-    assert RootPeerWatch(api, None)._diagnose(root) == Cause.PEER_PORT_ONLY.describe()
+    assert RootPeerWatch(api, None)._diagnose(root) == Cause.PEER_HANDSHAKE.describe()

@@ -7,7 +7,7 @@ import math
 import random
 import threading
 import urllib.request
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -31,15 +31,15 @@ from swarm.crawler.parsing.parser import open_parser
 from swarm.errors import ApiError, IpfsUnreachable
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.registry import load_executors
-from swarm.model import Cid, RefusalCode, Status
+from swarm.model import RefusalCode, Status
 from swarm.net.bind import Bind
+from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
 from swarm.storage.blocks import BlockStore
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S
-from swarm.worker.leasing.executions import boottime
 from swarm.worker.network_check import NetworkCheck
-from swarm.worker.outbox.block_sender import SendBlocks, SendBundle, upload_all
+from swarm.worker.outbox.block_sender import SendBundle
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import BATCH_BYTES, MAX_CONCURRENT_UPLOADS
@@ -122,7 +122,6 @@ async def running_worker(
     executor: ScriptedExecutor | None = None,
     clock: Callable[[], float] = trio.current_time,
     fetched: Callable[[str], None] = lambda _: None,
-    send_blocks: SendBlocks = upload_all,
     send_bundle: SendBundle | None = None,
     reserve_space: Callable[[str, int], Any] | None = None,
     is_online: Callable[[], bool] = lambda: True,
@@ -153,7 +152,6 @@ async def running_worker(
                 learn=lambda _: None,
                 parser=parser,
                 open_uploader=lambda: ipfs,
-                send_blocks=send_blocks,
                 send_bundle=send_bundle,
                 reserve_space=reserve_space,
                 rng=random.Random(1),
@@ -279,22 +277,6 @@ async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi,
         response = await trio.to_thread.run_sync(urllib.request.urlopen, f"{bind.url(tls=False)}/metrics")
         with response:
             assert b"\nswarm_worker_tasks_done_total 1.0\n" in response.read()
-
-
-async def test_blocks_lost_in_session_are_uploaded_through_ipfs(
-    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs, jumping_clock: MockClock
-) -> None:
-    async def lose(read: Callable[[], Sequence[tuple[Cid, bytes]]], *, size_bytes: int) -> bool:
-        (block,) = await trio.to_thread.run_sync(read)
-        assert len(block[1]) == 1_000 < size_bytes
-        return True
-
-    async with running_worker(tmp_path, api, ipfs, send_blocks=lose):
-        task = await api.until_status(api.submit(spec={"size": 1_000}), Status.COMPLETED)
-
-    assert task.result is not None
-    (ref,) = task.result.content_refs()
-    assert ref.cid in ipfs.blocks
 
 
 @pytest.mark.parametrize("keep_results", [True, False])

@@ -12,13 +12,14 @@ import pytest
 from harness.api import ApiHarness, Worker, running_api
 from rendezvous.policy.spot_checks import REFETCH_UNTIL
 from rendezvous.store.call_results import MAX_PARSED_BYTES, digest_record
+from swarm import __version__
 from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.wire import Hello, NewTask
 
 KIND = "fn.words.count_words"
-HELLO = Hello(version="0.1.0", kinds={KIND: "1", "noop": "1"}, slots=8, has_optional_urls=True)
+HELLO = Hello(version=__version__, kinds={KIND: "1", "noop": "1"}, slots=8)
 ONE = b'{"result":1}\n'
 
 

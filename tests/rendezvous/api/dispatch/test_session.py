@@ -20,7 +20,6 @@ from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet.worker import Worker as FleetWorker
 from rendezvous.ledger.models.admin_ops import Revoke
 from swarm.content.bundle import encode_bundles
-from swarm.content.car import encode_car
 from swarm.content.cid import raw_cid
 from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -93,19 +92,6 @@ def page(alice: Worker, grant: dict[str, Any], body: bytes) -> dict[str, Any]:
     return alice.done(grant, outcomes=(fetched,))
 
 
-async def test_blocks_can_be_sent_over_session_before_poll(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
-        alice, carol = await api.worker("alice"), await api.requester("carol")
-        await api.submit(carol, 1)
-        async with open_session(api, alice) as session:
-            (grant,) = (await session.poll(want=1))["grants"]
-            body = b"<h1>Tea</h1>" * 1_000
-            await session.socket.send_bytes(b"".join(encode_car([(raw_cid(body), body)])))
-            (outcome,) = (await session.poll(done=[page(alice, grant, body)]))["outcomes"]
-        assert outcome["status"] == "completed"
-        assert (await carol.get(f"/v1/content/{raw_cid(body)}")).body == body
-
-
 async def test_bundles_are_verified_and_stored(tmp_path: Path) -> None:
     def bundle(body: bytes, sent: bytes) -> bytes:
         return next(encode_bundles([CompressedBlock(raw_cid(body), len(body), compress(sent))]))
@@ -125,26 +111,6 @@ async def test_bundles_are_verified_and_stored(tmp_path: Path) -> None:
                 (outcome,) = (await session.poll(done=[done]))["outcomes"]
                 assert (outcome.get("status") or outcome["error"]["code"]) == expected
         assert (await carol.get(f"/v1/content/{raw_cid(b'tea')}")).body == b"tea"
-
-
-@pytest.mark.parametrize("broken", ["truncated", "corrupt"])
-async def test_blocks_from_broken_car_are_reported_missing(tmp_path: Path, broken: str) -> None:
-    async with running_api(tmp_path) as api:
-        alice, carol = await api.worker("alice"), await api.requester("carol")
-        await api.submit(carol, 1)
-        async with open_session(api, alice) as session:
-            (grant,) = (await session.poll(want=1))["grants"]
-            body = b"<h1>Tea</h1>"
-            car = b"".join(encode_car([(raw_cid(body), body)]))
-            if broken == "truncated":
-                await session.socket.send_bytes(car[:-1])
-                rejected = await session.receive()
-                assert (rejected["n"], rejected["error"]["code"]) == (0, "bad_request")
-            else:
-                await session.socket.send_bytes(car[:-1] + b"?")
-            (outcome,) = (await session.poll(done=[page(alice, grant, body)]))["outcomes"]
-        assert outcome["error"]["code"] == "result_unreadable"
-        assert outcome["error"]["details"] == {"missing": [raw_cid(body)]}
 
 
 async def test_poll_can_be_retried_on_new_session(tmp_path: Path) -> None:

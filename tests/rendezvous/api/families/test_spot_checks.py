@@ -19,6 +19,7 @@ from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, REFETCH_UNTIL
 from rendezvous.store.manifests import load_manifest
 from rendezvous.wiring import new_trusted_invite
+from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.extract.versions import VERSIONS
@@ -34,7 +35,7 @@ DIVIDED = b"<p class=price>EUR<!-- --> 3.50</p>"
 SPEC = {"extract": {"title": "h1::text", "price": ".price number:"}}
 RIGHT = {"title": "Tea", "price": 3.5}
 WRONG = {"title": "Tea", "price": 2.5}
-SCRAPER = Hello(version="0.1.0", kinds={"scrape": "1", "crawl-page": "1"}, slots=8)
+SCRAPER = Hello(version=__version__, kinds={"scrape": "1", "crawl-page": "1"}, slots=8)
 
 
 async def submit(

@@ -17,7 +17,7 @@ from swarm import __version__
 from swarm.api.credentials import Membership, save_membership, save_settings
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
 from swarm.wire import Settings, decode, encode
-from swarm.worker.upgrade_notice import describe_upgrade
+from swarm.worker.upgrade_notice import describe_later_root
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +54,7 @@ async def test_older_worker_suggests_only_a_line_that_its_swarm_has_signed(tmp_p
             swarm = msgspec.structs.replace(settings.swarm, versions={"root": version})
             save_settings(tmp_path, encode(sign_settings(seed, encode(msgspec.structs.replace(settings, swarm=swarm)))))
             save_membership(tmp_path, Membership(key_id=peer_id_from_seed(seed), network_id="n", url=api.url))
-            return await asyncio.to_thread(describe_upgrade, tmp_path, None)
+            return await asyncio.to_thread(describe_later_root, tmp_path, None)
 
         assert [await describe(version) for version in (__version__, "0.0.1", "$(x)")] == [None, None, None]
         notice = await describe("99.0")

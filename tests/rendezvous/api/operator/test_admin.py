@@ -13,6 +13,7 @@ from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Sweep
+from swarm import __version__
 from tests.rendezvous.api.dispatch.test_session import SessionClient, open_session
 
 WHY = "a test reason"
@@ -392,8 +393,10 @@ async def test_pinning_unused_version_warns(tmp_path: Path) -> None:
             body = {"name": name, "version": version, "why": WHY, **extra}
             return "".join((await api.operator.post("/v1/admin/approve-version", body)).data.get("warnings", []))
 
-        assert await pin("worker", "0.1.0") == ""
-        assert "no live worker runs wrker; names that can be pinned: worker, fetch, noop" in await pin("wrker", "0.1.0")
+        assert await pin("worker", __version__) == ""
+        assert "no live worker runs wrker; names that can be pinned: worker, fetch, noop" in await pin(
+            "wrker", __version__
+        )
         assert "no live worker runs a pinned version of noop, so none will get tasks; running versions: 1" in await pin(
             "noop", "2"
         )
@@ -432,7 +435,7 @@ async def test_anti_affinity_and_policy_view(tmp_path: Path) -> None:
         await api.server.ledger.call(Sweep())
         view = (await api.operator.get("/v1/admin/policy")).data
         assert view["versions"] == [
-            {"kind": "noop", "worker": "0.1.0", "version": "1", "done": 1, "failed": 0, "success_rate": 1.0}
+            {"kind": "noop", "worker": __version__, "version": "1", "done": 1, "failed": 0, "success_rate": 1.0}
         ]
         assert (view["quarantines"], view["profiles"], view["quarantines_counted"]) == ([], [], 0)
         assert (await carol.get("/v1/admin/policy")).status == 403

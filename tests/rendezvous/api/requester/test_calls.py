@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from harness.api import HELLO, running_api
 from swarm.wire import MAX_CALL_RUN_S, MAX_REPORT_BYTES
 
-WORKER = replace(HELLO, kinds={"fn.one": "1"}, has_optional_urls=True)
+WORKER = replace(HELLO, kinds={"fn.one": "1"})
 CALL = {"kind": "fn.one"}
 
 

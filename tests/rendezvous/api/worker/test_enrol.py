@@ -191,15 +191,3 @@ async def test_ledger_stores_no_plaintext_keys(tmp_path: Path) -> None:
         assert row is not None
         for file in (tmp_path / "root").glob("ledger.sqlite*"):
             assert alice.key.encode() not in file.read_bytes()
-
-
-async def test_unsupported_worker_version_cannot_enrol_or_poll(tmp_path: Path) -> None:
-    async with running_api(tmp_path) as api:
-        alice = await api.worker("alice")
-        request, _, _ = api.enrolment("bob", await api.challenge())
-        old = {"version": "0.9.0", "kinds": {"noop": "1"}}
-
-        rejected = await api.anyone.post("/v1/enrolments", {**request, "hello": old})
-        assert (rejected.status, rejected.code) == (400, "version_unsupported")
-        rejected = await alice.post("/v1/turns", {**alice.build_poll(), "hello": old})
-        assert (rejected.status, rejected.code) == (400, "version_unsupported")

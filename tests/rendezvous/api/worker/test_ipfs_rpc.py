@@ -509,13 +509,6 @@ async def test_upload_falls_back_to_single_blocks(tmp_path: Path) -> None:
     assert await upload_to_older_root(tmp_path, lambda _: True, status=404) == ["dag/import", "block/put", "block/put"]
 
 
-async def test_upload_falls_back_to_multipart_and_remembers_it(tmp_path: Path) -> None:
-    def refuses(request: web.Request) -> bool:
-        return request.content_type == CAR_TYPE
-
-    assert await upload_to_older_root(tmp_path, refuses, status=400, times=2) == ["dag/import"] * 3
-
-
 async def upload_to_older_root(
     directory: Path, refuses: Callable[[web.Request], bool], *, status: int, times: int = 1
 ) -> list[str]:

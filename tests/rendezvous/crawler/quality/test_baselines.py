@@ -94,20 +94,6 @@ async def test_an_assigned_worker_gets_the_baseline_as_it_would_read_it(
         assert earlier.get("is_asked_alike", True) == (version == OLDER)
 
 
-@pytest.mark.parametrize(("version", "expected"), [(CURRENT, "ab cd"), ("4", None)])
-async def test_an_older_worker_gets_a_spec_without_templates(
-    tmp_path: Path, version: str, expected: str | None
-) -> None:
-    spec = {"extract": {"name": "auto:name"}, "each": "auto:product", "templates": "ab cd"}
-    async with running_api(tmp_path, host_rate=0.0) as api:
-        worker = await api.worker("alice")
-        job = {"tasks": [{"kind": KIND, "urls": URLS[:1], "spec": spec}], "crawl": {"start": URLS[:1]}}
-        await api.operator.post("/v1/tasks", job)
-        (grant,) = (await worker.poll(want=1, free=1, hello=build_hello(version)))["grants"]
-
-    assert grant["task"]["spec"].get("templates") == expected
-
-
 @pytest.mark.parametrize(
     ("earlier", "expected"),
     [

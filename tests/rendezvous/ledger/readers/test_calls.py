@@ -12,7 +12,7 @@ from swarm.content.manifest import ContentRef
 from swarm.wire.summaries import CallSummary, RunTimes
 
 KIND = "fn.lab.fit"
-FACTS = facts(kinds=frozenset({KIND}), needs_urls=False, slots=256)
+FACTS = facts(kinds=frozenset({KIND}), slots=256)
 RECORD = ContentRef(CID, 1)
 NAMES = {ALICE: "attic", BOB: "cellar"}
 

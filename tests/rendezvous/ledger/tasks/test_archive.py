@@ -41,8 +41,7 @@ def archive(world: World) -> int:
         archived += world.apply(
             ArchiveTasks(tasks=tuple(records), ended_before=before, records=tuple(records.values()))
         )
-    last_event = world.reader.last_event_id()
-    world.apply(ClearLanes(lanes=tuple(world.reader.empty_queues()), last_event=last_event))
+    world.apply(ClearLanes(lanes=tuple(world.reader.empty_queues())))
     return archived
 
 
@@ -107,9 +106,8 @@ def test_reused_host_queue_is_not_deleted(world: World) -> None:
     completed_task(world)
     world.now += 31 * DAY_S
     archive(world)
-    last_event = world.reader.last_event_id()
     task = completed_task(world)
-    world.apply(ClearLanes(lanes=(1, 2), last_event=last_event))
+    world.apply(ClearLanes(lanes=(1, 2)))
     assert world.task(task).status == "completed"
 
 

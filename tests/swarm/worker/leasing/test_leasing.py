@@ -498,6 +498,7 @@ def test_one_poll_both_reports_and_claims(alice: Harness) -> None:
 
 
 def test_lease_is_renewed_after_one_third_from_send_time(alice: Harness) -> None:
+    alice.machine.network.record_round_trip(2.0)  # otherwise it would report that at once
     request = alice.next_poll()
     alice.advance(2.0)
     alice.respond(request, grants=(grant(1, lease_s=15.0),))

@@ -5,10 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 import msgspec
-import pytest
 
 from swarm.protocol.poll import PollRequest
-from swarm.wire import ErrorBody, encode
 from swarm.wire.network import HOLE_PUNCH, MAX_REPORTED_PEERS, WEBSOCKET, Arrivals
 from swarm.worker.leasing.state_machine import HEARTBEAT_S
 from swarm.worker.p2p import select_peers
@@ -34,18 +32,6 @@ def test_peers_are_sent_when_they_change_and_after_reconnecting() -> None:
 
     alice.machine.reconnected()
     assert [heartbeat(alice).peers for _ in range(3)] == [{}, None, None]
-
-
-def test_root_of_the_previous_release_gets_no_round_trip() -> None:
-    alice = Harness()
-    heartbeat(alice, accepts_round_trip=True)
-    alice.advance(HEARTBEAT_S)
-    assert alice.next_poll().round_trip_s is not None  # meanwhile, the root was rolled back
-    alice.machine.handle_rejection(ErrorBody("bad_request", "unknown field"), alice.now)
-
-    for request in (alice.exchange()[0], heartbeat(alice)):
-        assert request.want
-        assert "round_trip_s" not in msgspec.json.decode(encode(request))
 
 
 def test_transports_are_sent_when_they_change_and_after_reconnecting() -> None:
@@ -84,19 +70,16 @@ def test_tasks_that_no_message_named_do_not_count_as_gossip() -> None:
     assert alice.machine.network.arrivals == Arrivals(total=3, by_gossip=0)
 
 
-@pytest.mark.parametrize(("accepts", "reported_s"), [(True, 1.2), (False, None)])
-def test_distant_worker_reports_its_round_trip_at_once_if_the_root_accepts_it(
-    accepts: bool, reported_s: float | None
-) -> None:
+def test_distant_worker_reports_its_round_trip_at_once() -> None:
     alice = Harness()
     first = alice.next_poll()
     alice.advance(1.2)
-    alice.respond(first, accepts_round_trip=accepts)
+    alice.respond(first)
 
-    assert alice.machine.wait_s(alice.now) == (0.0 if accepts else pytest.approx(HEARTBEAT_S - 1.2))
+    assert alice.machine.wait_s(alice.now) == 0.0
     alice.advance(HEARTBEAT_S)
-    assert b"round_trip_s" not in encode(first)
-    assert msgspec.json.decode(encode(alice.next_poll())).get("round_trip_s") == reported_s
+    assert first.round_trip_s == 0.0
+    assert alice.next_poll().round_trip_s == 1.2
 
 
 def test_report_is_bounded_and_prefers_dialled_peers() -> None:

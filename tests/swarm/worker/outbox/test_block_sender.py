@@ -14,7 +14,7 @@ from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.storage.blocks import BlockStore
-from swarm.worker.outbox.block_sender import BlockSender, upload_all
+from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file
 
@@ -32,7 +32,6 @@ async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: Mo
     sender = BlockSender(
         no_storage,
         open_uploader=lambda: ipfs,
-        send_blocks=upload_all,
         send_bundle=send_bundle,
         hold=holds.append,
         resume=holds.remove,
@@ -77,7 +76,6 @@ async def test_batches_that_time_out_together_are_retried_in_turn(autojump_clock
     sender = BlockSender(
         None,
         open_uploader=MemoryIpfs,
-        send_blocks=upload_all,
         send_bundle=send_bundle,
         hold=print,
         resume=print,
@@ -114,7 +112,6 @@ async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
         sender = BlockSender(
             storage,
             open_uploader=MemoryIpfs,
-            send_blocks=upload_all,
             send_bundle=send_bundle,
             hold=holds.append,
             resume=holds.remove,

@@ -15,7 +15,7 @@ from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.executors.base import TaskFailed
 from swarm.storage.blocks import BlockStore
-from swarm.worker.outbox.block_sender import BlockSender, upload_all
+from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.files import store_file
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage
@@ -59,7 +59,6 @@ async def test_interrupted_upload_does_not_start_again(storage: Storage, autojum
     sender = BlockSender(
         storage,
         open_uploader=pytest.fail,
-        send_blocks=upload_all,
         hold=lambda _: None,
         resume=lambda _: None,
         rng=random.Random(0),
