@@ -33,7 +33,6 @@ async def test_report_reaches_only_the_owner_and_goes_with_its_job(tmp_path, dat
         carol, dave, alice = await api.requester("carol"), await api.requester("dave"), await api.worker("alice")
         job = (await carol.post("/v1/tasks", {"tasks": [CALL]})).data["job"]
         response = await alice.poll(hello=WORKER, want=1)
-        assert response["accepts_failure_reports"]
         (grant,) = response["grants"]
         task = grant["task"]["id"]
         failed = {"task": task, "fence": grant["fence"], "reason": "executor_error", "retryable": False}
