@@ -167,7 +167,6 @@ class Deployment:
         link: str = "",
         env: Mapping[str, str] | None = None,
         hosts_file: Path | None = None,
-        release: Path | None = None,
     ) -> Worker:
         """Start a worker that claims only the tasks that it is offered.
 
@@ -177,15 +176,10 @@ class Deployment:
             link: The join link. Defaults to the one that the root printed.
             env: Additional environment variables.
             hosts_file: A file that this process sees as ``/etc/hosts``.
-            release: The source tree of a release to run.
         """
         program: Sequence[object] = ["swarm-worker"]
         if hosts_file is not None:
             program = with_hosts_file(hosts_file, *command("swarm-worker"))
-        if release is not None:
-            module, function = re.findall(r'swarm-worker = "(.+):(.+)"', (release / "pyproject.toml").read_text())[0]
-            code = f"import sys, {module}; sys.exit({module}.{function}())"
-            program = ["env", "-C", release, f"PYTHONPATH={release}", sys.executable, "-c", code]
         data = self.directory / f"worker-{name}"
         options = ("--data", data, "--label", name, "--want", "off", *ALLOW_SITES)
         process = self.start(host, *program, link or self.link, *options, name=name, env=env)

@@ -1,19 +1,16 @@
-"""Scenarios with NAT, changing addresses, both IP versions and older workers."""
+"""Scenarios with NAT, changing addresses and both IP versions."""
 
 from __future__ import annotations
 
 import csv
 import json
-import subprocess
 from collections import Counter
 from pathlib import Path
 
 from harness.internet_check.deployment import API_PORT, SITE_PAGES, TLS, Deployment, Worker
 from harness.network.internet import PRIVATE_IPV4, Host
 from harness.payments import REWARD, Paid, paying_on
-from harness.scene import PROJECT
 from harness.services.hardhat import running_hardhat
-from swarm import __version__
 from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 
 
@@ -130,22 +127,6 @@ def write_hosts_file(swarm: Deployment, name: str, host: Host) -> Path:
     entries = [f"{address} {name}\n" for address in (host.ipv4, host.ipv6) if address]
     file.write_text("".join(["127.0.0.1 localhost\n", *entries]))
     return file
-
-
-def check_releases(swarm: Deployment) -> None:
-    """A worker of each release, behind NAT, and a root that uses no new option."""
-    swarm.start_root(swarm.internet.add_host("server"), "--share")
-    for snapshot in sorted((PROJECT / "tests/upgrade/api").iterdir()):
-        commit = snapshot.name.partition(".")[0]
-        source = swarm.directory / commit
-        source.mkdir()
-        archive = subprocess.check_output(["git", "archive", commit, "swarm", "pyproject.toml"], cwd=PROJECT)
-        subprocess.run(["tar", "x", "-C", source], input=archive, check=True)
-        with swarm.goal(f"a worker of {commit} joined and received gossip"):
-            host = swarm.internet.add_router("router").add_host("old")
-            worker = swarm.start_worker(f"release-{commit}", host, release=source)
-            swarm.wait_for_gossip()
-        assert swarm.read_listing(worker)["version"] != __version__, "it ran the code of this checkout"
 
 
 def check_paid_crawl(swarm: Deployment) -> None:

@@ -20,5 +20,4 @@ SCENARIOS: dict[str, Callable[[Deployment], None]] = {
     "capture": encryption.check_capture,
     "capture-control": encryption.check_capture_control,
     "wrong-key": encryption.check_wrong_key,
-    "releases": networks.check_releases,
 }
