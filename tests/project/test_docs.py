@@ -11,21 +11,13 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
+CHANGELOG = ROOT / "CHANGELOG.md"
 PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "scripts").rglob("README.md")])
 MAX_GUIDE_WORDS = 2_000
 MAX_REFERENCE_WORDS = 4_000
-#: These grow with the product: each has an entry for every command, name or release.
-CATALOGUES = {"commands.md", "python.md", "releases.md"}
+#: These grow with the product: each has an entry for every command or name.
+CATALOGUES = {"commands.md", "python.md"}
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts", "skills")
-#: Installed releases print these in their messages, so they cannot be renamed.
-CITED_BY_RELEASES = (
-    "cluster.md",
-    "installation.md",
-    "operator.md#systemd",
-    "paying.md",
-    "recipes.md",
-    "sent-code.md",
-)
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')
 #: A dotted name such as ``swarm.Pool``, other than the files ``swarm.key`` and ``swarm.json``.
@@ -94,12 +86,9 @@ def test_pages_cited_in_the_source_exist() -> None:
     assert [(source, target) for source, target in citations if not resolves(target, base=ROOT / "README.md")] == []
 
 
-def test_pages_cited_by_releases_exist() -> None:
-    assert [target for target in CITED_BY_RELEASES if not resolves(target, base=DOCS / "index.md")] == []
-
-
 def test_python_names_in_the_pages_exist() -> None:
-    names = {name for page in PAGES for name in PYTHON_NAME.findall(page.read_text())}
+    pages = [page for page in PAGES if page != CHANGELOG]  # it also has the names that were removed
+    names = {name for page in pages for name in PYTHON_NAME.findall(page.read_text())}
 
     assert "swarm.Pool" in names
     for name in sorted(names):

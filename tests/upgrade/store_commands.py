@@ -158,7 +158,7 @@ def render(path: str) -> str:
 def build_submission(data_format: int) -> list[str]:
     """Return the command that is interrupted after the root has accepted it, but before it deletes its token."""
     arguments = ["submit", *(SITE + page for page in PAGES), "-e", "title=h1::text"]
-    if data_format == 1:  # it had no default name for these URLs; see docs/reference/releases.md
+    if data_format == 1:  # it had no default name for these URLs
         arguments += ["--name", "titles"]
     return arguments
 
