@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import sqlite3
 import time
 from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext
@@ -20,6 +19,7 @@ from rendezvous.ledger.db.errors import unavailable
 from swarm.errors import ClosedError
 from swarm.storage.index_file import BUSY_TIMEOUT_S, SqliteDatabase
 from swarm.storage.pack_index import Database, Query
+from swarm.storage.sqlite_file import connect_durably
 
 #: Deadlocks and foreign key violations, which a race with another root can cause.
 _RETRIED_STATES: Final = frozenset({"40P01", "23503"})
@@ -31,7 +31,7 @@ def open_index_database(ledger: str) -> tuple[Database, Callable[[], float]]:
     engine = open_reading_engine(ledger)
     if engine.dialect.name == "sqlite":
         path = Path(engine.url.database or "")
-        connect = partial(sqlite3.connect, path, timeout=BUSY_TIMEOUT_S, check_same_thread=False)
+        connect = partial(connect_durably, path, timeout=BUSY_TIMEOUT_S, check_same_thread=False)
         return SqliteDatabase(path, connect), time.time
     database = PostgresDatabase(engine)
     return database, database.now

@@ -15,6 +15,7 @@ from pathlib import Path, PurePath
 
 from swarm.errors import MalformedInput
 from swarm.functions.messages import Privacy
+from swarm.process.portable import sync_file
 from swarm.process.xdg import get_xdg_home
 
 
@@ -65,7 +66,7 @@ def _create_key(path: Path) -> None:
     with tempfile.NamedTemporaryFile(dir=path.parent) as file:  # it has mode 0600
         file.write(os.urandom(32))
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
         with contextlib.suppress(FileExistsError):  # another process has just created it
             os.link(file.name, path)
 

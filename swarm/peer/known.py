@@ -5,7 +5,6 @@ The JSON file is replaced atomically. Its entries are only hints, and an invalid
 
 from __future__ import annotations
 
-import os
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterator
@@ -17,6 +16,7 @@ import structlog
 from msgspec import Meta
 
 from swarm.errors import MalformedInput
+from swarm.process.portable import sync_file
 from swarm.wire import MultiaddrText, PeerIdText, decode
 
 log = structlog.get_logger(__name__)
@@ -122,7 +122,7 @@ class KnownPeers:
             with temporary.open("wb") as file:
                 file.write(msgspec.json.encode(peers))
                 file.flush()
-                os.fsync(file.fileno())
+                sync_file(file.fileno())
             temporary.replace(self._path)
         except OSError as exc:
             log.warning("known_peers_not_saved", path=str(self._path), reason=str(exc))

@@ -34,6 +34,8 @@ else:
     HANGUP_SIGNAL: Final = signal.SIGHUP
 
 _PRIVATE_DIRECTORY: Final = 0o700
+#: The errors of a file system without ``F_FULLFSYNC``, such as a network share.
+_UNSUPPORTED_ERRNOS: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)
 #: The pauses between attempts to change a file that is open, for example in a virus scanner.
 _SHARING_DELAYS_S: Final = (0.001, 0.01, 0.05, 0.1, 0.3, 0.5, 1.0)
 
@@ -77,13 +79,26 @@ def read_range(path: os.PathLike[str] | str, start: int, size_bytes: int) -> byt
         os.close(descriptor)
 
 
+def sync_file(descriptor: int) -> None:
+    """Make a file's contents survive a power failure. On macOS, ``fsync`` leaves them in the drive's cache."""
+    if sys.platform != "win32" and hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as exc:
+            if exc.errno not in _UNSUPPORTED_ERRNOS:
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
 def sync_directory(directory: os.PathLike[str]) -> None:
     """Make a directory's entries survive a power failure. Windows cannot open one, and relies on NTFS's journal."""
     if sys.platform == "win32":
         return
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
 

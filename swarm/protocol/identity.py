@@ -29,6 +29,7 @@ from swarm.process.portable import (
     make_new_file_private,
     replace_file,
     sync_directory,
+    sync_file,
 )
 from swarm.protocol.signing import address_of, peer_id_from_seed
 
@@ -276,7 +277,7 @@ def write_private(path: Path, body: bytes) -> None:
             make_new_file_private(temporary)
             file.write(body)
             file.flush()
-            os.fsync(file.fileno())
+            sync_file(file.fileno())
         replace_file(temporary, path)
     except BaseException:
         with contextlib.suppress(FileNotFoundError):

@@ -21,6 +21,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from swarm.process.portable import sync_file
 from swarm.urls.canonical import canonical
 
 #: Marks a proof in the ``invite`` field of an enrolment. Invites never contain a dot.
@@ -76,7 +77,7 @@ def _create_secret(directory: Path) -> None:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)
         try:
             os.write(descriptor, secrets.token_bytes(_SECRET_BYTES))
-            os.fsync(descriptor)
+            sync_file(descriptor)
             os.link(temporary, SECRET_FILE, src_dir_fd=parent, dst_dir_fd=parent)
         finally:
             os.close(descriptor)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple, Protocol
 from swarm.content.cid import Codec, format_cid, is_raw
 from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput, StoreFull
-from swarm.process.portable import delete_file, lock_file, read_range, sync_directory, unlock_file
+from swarm.process.portable import delete_file, lock_file, read_range, sync_directory, sync_file, unlock_file
 from swarm.storage.disk_full import DISK_FULL_ERRNOS
 
 #: The target size of a pack. It bounds the memory and the free disk space that compaction needs.
@@ -131,7 +131,7 @@ class PackDirectory:
                     while remaining:
                         remaining = remaining[file.write(remaining) :]
                     if self._sync:
-                        os.fsync(file)
+                        sync_file(file.fileno())
                 except OSError:
                     file.truncate(start)
                     raise

@@ -6,13 +6,22 @@ import os
 import sqlite3
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from swarm.errors import StoreFull
 from swarm.process.portable import OPEN_EXACTLY
 
+#: Without this pragma, a sync on macOS leaves the data in the drive's cache. Other systems ignore it.
+FULL_SYNC: Final = "fullfsync=ON"
 #: A statement and the parameter rows to execute it with.
 Statement = tuple[str, Sequence[tuple[Any, ...]]]
+
+
+def connect_durably(path: Path | str, **options: Any) -> sqlite3.Connection:
+    """Call ``sqlite3.connect``, and apply ``FULL_SYNC``."""
+    connection: sqlite3.Connection = sqlite3.connect(path, **options)
+    connection.execute(f"PRAGMA {FULL_SYNC}")
+    return connection
 
 
 def connect(
@@ -30,7 +39,7 @@ def connect(
     Raises:
         sqlite3.Error: The file cannot be opened, is corrupt, or has a newer version.
     """
-    connection = sqlite3.connect(path, check_same_thread=False, timeout=busy_timeout_s)
+    connection = connect_durably(path, check_same_thread=False, timeout=busy_timeout_s)
     try:
         for pragma in pragmas:
             connection.execute(f"PRAGMA {pragma}")

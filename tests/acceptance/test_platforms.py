@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -67,3 +69,42 @@ main()
     assert result.returncode == 1
     (line,) = result.stderr.splitlines()
     assert "run this command in WSL" in line
+
+
+_WRITE_ON_MACOS = """
+import collections, json, pathlib, sys
+from rendezvous.ledger.db.engine import open_engine, open_plain_engine
+from rendezvous.ledger.backup import back_up
+from rendezvous.ledger.db.migrate import migrate
+from swarm.protocol.identity import write_private
+from swarm.storage.packs import PackDirectory
+from swarm.storage.sqlite_file import open_file
+
+events = collections.Counter()
+sys.addaudithook(lambda event, _: events.update([event]))
+directory = pathlib.Path(sys.argv[1])
+write_private(directory / "key", b"secret")
+(directory / "packs").mkdir()
+PackDirectory(directory, sync=True).write(1, 0, b"block")
+ledger = str(directory / "ledger.sqlite")
+migrate(open_plain_engine(ledger))
+back_up(open_engine(ledger), directory / "backup")
+databases = [
+    open_plain_engine(ledger).raw_connection().driver_connection,
+    (pooled := open_engine(ledger).raw_connection()).driver_connection,
+    open_file(directory / "vouchers.sqlite", schema="SELECT 1", version=1, synchronous="FULL"),
+]
+pragmas = [database.execute("PRAGMA fullfsync").fetchone()[0] for database in databases]
+print(json.dumps([events["macos.full_sync"], events["macos.cached_sync"], pragmas]))
+"""
+
+
+def test_syncs_on_macos_flush_the_cache_of_the_drive(tmp_path: Path) -> None:
+    env = os.environ | {"PYTHONPATH": str(PROJECT / "tests/macos")}
+
+    output = subprocess.check_output([sys.executable, "-c", _WRITE_ON_MACOS, tmp_path], env=env, timeout=TEST_TIMEOUT_S)
+
+    full_syncs, cached_syncs, pragmas = json.loads(output.splitlines()[-1])
+    assert full_syncs >= 3  # the key, the pack and the backup
+    assert cached_syncs == 0
+    assert pragmas == [1, 1, 1]

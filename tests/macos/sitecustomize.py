@@ -1,9 +1,10 @@
 """An imitation of macOS on Linux. Put this directory on ``PYTHONPATH``.
 
-It removes the names that Python documents as unavailable on macOS. Only our platform module sees ``darwin`` as the
-platform, because trio and asyncio would otherwise ask for kqueue.
+It removes the names that Python documents as unavailable on macOS, and adds ``F_FULLFSYNC``. Only our platform
+module sees ``darwin`` as the platform, because trio and asyncio would otherwise ask for kqueue.
 """
 
+import fcntl
 import importlib
 import os
 import resource
@@ -25,6 +26,25 @@ for module, prefixes in {
 socket.__all__ = [name for name in socket.__all__ if hasattr(socket, name)]
 for name in ("fdatasync", "copy_file_range", "getrandom"):
     vars(os).pop(name, None)  # conda-forge's builds of Python lack some already
+
+fcntl.F_FULLFSYNC = 51
+linux_fcntl, linux_fsync = fcntl.fcntl, os.fsync
+
+
+def macos_fcntl(descriptor, command, *arguments):
+    if command != fcntl.F_FULLFSYNC:
+        return linux_fcntl(descriptor, command, *arguments)
+    sys.audit("macos.full_sync", descriptor)
+    linux_fsync(descriptor)
+    return 0
+
+
+def macos_fsync(descriptor):
+    sys.audit("macos.cached_sync", descriptor)
+    linux_fsync(descriptor)
+
+
+fcntl.fcntl, os.fsync = macos_fcntl, macos_fsync
 
 sys.platform = "darwin"
 importlib.import_module("swarm.process.platform")

@@ -19,6 +19,7 @@ from rendezvous.ledger.db.sqlite import (
     parse_plain_location,
 )
 from swarm.errors import ConfigurationError
+from swarm.storage.sqlite_file import connect_durably
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -102,7 +103,7 @@ def checkpoint(location: str) -> None:
     if file := find_sqlite_file(location):
         with (
             contextlib.suppress(sqlite3.OperationalError),
-            contextlib.closing(sqlite3.connect(file, timeout=0)) as connection,
+            contextlib.closing(connect_durably(file, timeout=0)) as connection,
         ):
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 

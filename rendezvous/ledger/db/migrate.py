@@ -20,6 +20,8 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import list_error_types, name_of, unavailable
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE, SqliteEngine, enable_auto_vacuum
 from swarm.errors import ConfigurationError, LedgerUnavailable
+from swarm.process.portable import sync_file
+from swarm.storage.sqlite_file import connect_durably
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -226,7 +228,7 @@ def atomic_file(file: Path) -> Iterator[Path]:
         os.close(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
         yield temporary
         with temporary.open("rb") as written:
-            os.fsync(written.fileno())
+            sync_file(written.fileno())
         os.replace(temporary, file)
     finally:
         temporary.unlink(missing_ok=True)
@@ -246,7 +248,7 @@ def copy_sqlite(source: Path, target: Path, *, progress: Callable[[int, int, int
     try:
         with (
             contextlib.closing(sqlite3.connect(f"{source.absolute().as_uri()}?mode=ro", uri=True)) as source_db,
-            contextlib.closing(sqlite3.connect(target)) as target_db,
+            contextlib.closing(connect_durably(target)) as target_db,
         ):
             source_db.backup(target_db, pages=_PAGES_PER_STEP if progress else -1, progress=progress, sleep=0)
     except sqlite3.Error as exc:

@@ -16,6 +16,8 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final, NamedTuple
 
+from swarm.storage.sqlite_file import FULL_SYNC, connect_durably
+
 #: The time a statement waits for another process's lock on the database.
 BUSY_TIMEOUT_MS: Final = 5_000
 #: The statements that create an empty ledger, generated from the table definitions by ``scripts/dev/sqlite_schema``.
@@ -98,12 +100,12 @@ def configure_connection(connection: sqlite3.Connection, *, reading: bool, busy_
     connection.isolation_level = None  # transactions are started explicitly
     if not reading and not connection.execute("PRAGMA page_count").fetchone()[0]:
         connection.execute(_AUTO_VACUUM)
-    for pragma in (*(_READER_PRAGMAS if reading else _WRITER_PRAGMAS), f"busy_timeout={busy_timeout_ms}"):
+    for pragma in (FULL_SYNC, *(_READER_PRAGMAS if reading else _WRITER_PRAGMAS), f"busy_timeout={busy_timeout_ms}"):
         connection.execute(f"PRAGMA {pragma}").fetchall()
 
 
 def enable_auto_vacuum(path: str) -> None:
     """Rebuild a SQLite ledger from an earlier release, so that it can shrink. This blocks other writers."""
-    with contextlib.closing(sqlite3.connect(path)) as connection:
+    with contextlib.closing(connect_durably(path)) as connection:
         if not connection.execute("PRAGMA auto_vacuum").fetchone()[0]:
             connection.executescript(f"{_AUTO_VACUUM}; VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import functools
-import os
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -24,6 +23,7 @@ import orjson
 
 from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, list_error_types, unavailable
 from swarm.errors import SwarmError
+from swarm.process.portable import sync_file
 
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine
@@ -336,7 +336,7 @@ class _SqliteWriter(Writer):
         # The pragma cannot change within a transaction. SQLite has no lock on this file, so closing it releases none.
         try:
             with open(f"{self._engine.url.database}-wal", "rb") as log:
-                os.fsync(log.fileno())
+                sync_file(log.fileno())
         except OSError as exc:
             raise unavailable(self._engine, exc) from exc
 

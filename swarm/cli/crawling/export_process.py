@@ -28,6 +28,7 @@ from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobReport, Severity
 from swarm.model import Status
 from swarm.process.platform import exit_with_parent
+from swarm.process.portable import sync_file
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.storage.outfile import clean_up_on_signals
 from swarm.wire import decode, encode
@@ -97,7 +98,7 @@ def _sync(target: Target) -> None:
         for path in (target.location, os.path.dirname(target.location)):
             descriptor = os.open(path, os.O_RDONLY)
             try:
-                os.fsync(descriptor)
+                sync_file(descriptor)
             finally:
                 os.close(descriptor)
 

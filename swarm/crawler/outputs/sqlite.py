@@ -15,6 +15,7 @@ from swarm.crawler.outputs.sql import Database, Rows, T
 from swarm.crawler.outputs.target import Target
 from swarm.errors import SwarmError
 from swarm.model import TaskId
+from swarm.storage.sqlite_file import connect_durably
 
 #: Another process may be reading a large table.
 BUSY_TIMEOUT_S: Final = 60.0
@@ -32,7 +33,7 @@ class Sqlite(Database):
         self._index = quote_identifier(f"{target.table}__url")
         self._task_index = quote_identifier(f"{target.table}__task")
         # The connection is used by several threads, but never concurrently.
-        self._connection = sqlite3.connect(
+        self._connection = connect_durably(
             target.location, timeout=BUSY_TIMEOUT_S, isolation_level=None, check_same_thread=False
         )
 

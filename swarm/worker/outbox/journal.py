@@ -418,5 +418,8 @@ def _connect(path: Path | None) -> sqlite3.Connection:
 
 def _checkpoint(path: Path) -> None:
     """Checkpoint the log on a separate connection. A full disk is ignored here, and reported by the next write."""
-    with contextlib.closing(sqlite3.connect(path)) as connection, contextlib.suppress(sqlite3.OperationalError):
+    with (
+        contextlib.closing(sqlite_file.connect_durably(path)) as connection,
+        contextlib.suppress(sqlite3.OperationalError),
+    ):
         connection.execute("PRAGMA wal_checkpoint(PASSIVE)")
