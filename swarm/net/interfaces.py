@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import socket
-from ipaddress import IPv4Address, IPv6Address, IPv6Network, ip_address
+from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface, IPv6Network, ip_address, ip_interface
 from typing import Final
 
 from swarm.urls.canonical import is_this_machine
@@ -72,12 +72,21 @@ def is_assigned(address: IpAddress) -> bool:
     return True
 
 
-def list_addresses(version: int) -> list[IpAddress]:
-    """Return this machine's addresses of one IP version, except loopback and link-local ones."""
+def list_interfaces() -> list[IPv4Interface | IPv6Interface]:
+    """Return each of this machine's addresses, with its network."""
     import ifaddr
 
-    entries = (entry.ip for adapter in ifaddr.get_adapters() for entry in adapter.ips)
-    addresses = (ip_address(entry if isinstance(entry, str) else entry[0]) for entry in entries)
+    interfaces = []
+    for adapter in ifaddr.get_adapters():
+        for entry in adapter.ips:
+            address = entry.ip if isinstance(entry.ip, str) else entry.ip[0]
+            interfaces.append(ip_interface(f"{address}/{entry.network_prefix}"))
+    return interfaces
+
+
+def list_addresses(version: int) -> list[IpAddress]:
+    """Return this machine's addresses of one IP version, except loopback and link-local ones."""
+    addresses = (interface.ip for interface in list_interfaces())
     external = (ip for ip in addresses if ip.version == version and not ip.is_loopback and not ip.is_link_local)
     return list(filter(is_assigned, external))
 

@@ -17,13 +17,12 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 import attrs
-import ifaddr
 from cachetools import FIFOCache
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.net.interfaces import IpAddress, is_assigned, is_public
+from swarm.net.interfaces import IpAddress, is_assigned, is_public, list_interfaces
 from swarm.process.portable import ignore_closed_connections
 
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -135,19 +134,8 @@ def expand_listen(addresses: Sequence[str], *, check_ports: bool = True) -> tupl
 
 
 def _interface_addresses(version: int) -> list[IpAddress]:
-    addresses = {ip for ip, _ in _interfaces() if ip.version == version and not ip.is_link_local}
+    addresses = {one.ip for one in list_interfaces() if one.version == version and not one.is_link_local}
     return sorted(filter(is_assigned, addresses), key=lambda ip: (ip.is_loopback, str(ip)))
-
-
-def _interfaces() -> list[tuple[IpAddress, IpNetwork]]:
-    """Return every local IP address with its network."""
-    addresses: list[tuple[IpAddress, IpNetwork]] = []
-    for adapter in ifaddr.get_adapters():
-        for entry in adapter.ips:
-            text = entry.ip if isinstance(entry.ip, str) else entry.ip[0]
-            interface = ipaddress.ip_interface(f"{text}/{entry.network_prefix}")
-            addresses.append((interface.ip, interface.network))
-    return addresses
 
 
 def _check_free(ip: IpAddress, port: int) -> None:
@@ -166,7 +154,7 @@ def _check_free(ip: IpAddress, port: int) -> None:
 
 def networks_of(listen: Iterable[Multiaddr]) -> tuple[IpNetwork, ...]:
     """Return the networks of the listen addresses. Any loopback address stands for all of loopback."""
-    network_by_ip = dict(_interfaces())
+    network_by_ip = {interface.ip: interface.network for interface in list_interfaces()}
     networks: set[IpNetwork] = set()
     for address in listen:
         ip = parse_address(address).ip

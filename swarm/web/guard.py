@@ -1,9 +1,9 @@
 """The SSRF guard: the policy for the addresses that requests may reach.
 
 Task URLs and redirects are untrusted. They must not make a worker, or the root when it fetches robots.txt, connect to
-its own machine, its local network or a cloud metadata service. A host name is resolved once, *all* its addresses are
-checked, and the connection uses one of those addresses. TLS and the ``Host`` header still use the name. This defeats
-DNS rebinding.
+its own machine, its local network or a cloud metadata service. That network may have public addresses, as on a campus
+or with IPv6. A host name is resolved once, *all* its addresses are checked, and the connection uses one of those
+addresses. TLS and the ``Host`` header still use the name. This defeats DNS rebinding.
 
 An HTTP proxy resolves names itself, so behind one the guard can only check what this machine knows about a host. A
 name that this machine cannot resolve may lead anywhere in the proxy's network, and is refused unless the owner opts in.
@@ -19,10 +19,12 @@ from typing import Final
 import anyio
 import attrs
 from cachetools import TTLCache
+from cachetools.func import ttl_cache
 
 from swarm.errors import ConfigurationError
 from swarm.model import Reason
 from swarm.net.error_text import reason_of
+from swarm.net.interfaces import IpAddress, list_interfaces
 from swarm.net.proxy import Proxy, read_proxies
 from swarm.web.capture import HostUnreachable
 from swarm.web.dns import CACHE_TTL_S, MAX_CACHED_HOSTS, Resolve, resolve_name
@@ -77,6 +79,10 @@ _PRIVATE_DOMAINS: Final = (
 )  # fmt: skip
 #: Time limit for the local DNS lookup of a proxied host. Networks that require a proxy often drop DNS queries.
 _PROXIED_LOOKUP_S: Final = 2.0
+#: A laptop changes its network, and listing the interfaces for every connection would be slow.
+_INTERFACES_TTL_S: Final = 1.0
+#: The prefix of an IPv6 link. An address from DHCPv6 has a longer one, although its neighbours are on the same link.
+_LINK_PREFIX: Final = 64
 
 
 @functools.lru_cache(maxsize=1_024)
@@ -107,6 +113,24 @@ def why_refused(address: str) -> str | None:
     return category
 
 
+def is_in_own_subnet(address: str) -> bool:
+    """Return whether an address leads to this machine, or to a subnet that is directly connected to it."""
+    ip = ip_address(address)
+    targets: list[IpAddress] = [ip]
+    if isinstance(ip, IPv6Address):
+        targets += [inner for inner, _ in _embedded_ipv4(ip)]
+    return any(target in subnet for subnet in _list_own_subnets() for target in targets)
+
+
+@ttl_cache(maxsize=1, ttl=_INTERFACES_TTL_S)
+def _list_own_subnets() -> list[IPv4Network | IPv6Network]:
+    subnets = []
+    for interface in list_interfaces():
+        prefix = interface.network.prefixlen or interface.max_prefixlen  # a tunnel may claim the whole internet
+        subnets.append(ip_network((interface.ip, min(prefix, _LINK_PREFIX)), strict=False))
+    return subnets
+
+
 def _embedded_ipv4(ip: IPv6Address) -> list[tuple[IPv4Address, str]]:
     """Return the IPv4 addresses that an IPv6 address may be routed to, each with the name of the mechanism."""
     embedded = []
@@ -134,8 +158,8 @@ class Guard:
     """The address policy of a process.
 
     Args:
-        allow_private: Allow non-public addresses, except cloud metadata services, which expose the machine's
-            credentials.
+        allow_private: Allow non-public addresses and this machine's subnets, except cloud metadata services, which
+            expose the machine's credentials.
         allow_networks: Non-public networks to allow. These may include metadata services.
         allow_unresolved: Leave names that do not resolve on this machine to its proxy. ``allow_private`` implies this.
         resolve: The DNS resolver.
@@ -165,6 +189,8 @@ class Guard:
         addresses = await self.look_up(host, port)
         for address in addresses:
             category = why_refused(address)
+            if category is None and is_in_own_subnet(address):
+                category = "local"
             if category is None or self._is_allowed(address):
                 continue
             if not self.allow_private or category.startswith(METADATA):

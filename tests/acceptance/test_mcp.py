@@ -50,7 +50,7 @@ def open_window(home):
 @pytest.fixture(scope="module")
 def shared_root(tmp_path_factory, needs_netns):
     with new_namespace("mcp") as namespace, Scene(tmp_path_factory.mktemp("mcp")) as scene:
-        namespace.run("ip", "address", "add", f"{PUBLIC}/32", "dev", "lo")
+        namespace.run("ip", "route", "add", "local", PUBLIC, "dev", "lo")  # the guard refuses an interface's address
         limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         root = scene.root("--p2p", "off", "--allow-private", "on", *limits, netns=namespace)
         scene.worker(root, "--p2p", "off", "--allow-private", "on", name="lenient", netns=namespace)

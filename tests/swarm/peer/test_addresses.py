@@ -127,7 +127,7 @@ def test_empty_listen_list_is_rejected() -> None:
 
 def test_local_networks_come_from_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
     interface = ipaddress.ip_interface("192.168.7.4/24")
-    monkeypatch.setattr(addresses, "_interfaces", lambda: [(interface.ip, interface.network)])
+    monkeypatch.setattr(addresses, "list_interfaces", lambda: [interface])
     networks = networks_of([Multiaddr("/ip4/192.168.7.4/tcp/1"), Multiaddr("/ip4/127.0.0.1/tcp/1")])
 
     assert interface.network in networks
