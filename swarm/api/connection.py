@@ -18,7 +18,6 @@ from swarm.model import RefusalCode
 from swarm.net.backoff import backoff
 from swarm.wire import decode
 
-UNSUPPORTED_STATUSES: Final = frozenset({404, 405})
 RETRY_STATUSES: Final = frozenset({429, 503})
 INITIAL_RETRY_DELAY_S: Final = 0.25
 MAX_RETRY_DELAY_S: Final = 5.0

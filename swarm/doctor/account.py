@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.client import Client
-from swarm.doctor.connectivity import REQUEST_TIMEOUT_S, VERSION_HINT
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.formatting.shell import quote
@@ -32,7 +32,7 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
             return  # reported by the connectivity check
         except ApiError as exc:
             if exc.code == RefusalCode.VERSION_UNSUPPORTED:
-                yield from_error("version", exc, VERSION_HINT)
+                yield from_error("version", exc)
             else:
                 yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {quote(url)}")
             return

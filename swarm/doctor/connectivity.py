@@ -46,7 +46,6 @@ EXPIRY_WARNING_S: Final = 14 * 86_400.0
 #: The limit on additional root URLs to try.
 MAX_ENDPOINTS: Final = 4
 
-VERSION_HINT: Final = "install the root's version, or ask its operator to upgrade the root if that is older"
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
 _UNKNOWN_ISSUER: Final = (
     "if the root runs with --tls, add #KEYID to its URL; otherwise, ask the operator to renew the certificate, "

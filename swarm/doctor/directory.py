@@ -16,7 +16,7 @@ from msgspec import Meta
 from swarm.api.address import add_key_id, is_https
 from swarm.api.credentials import Membership, read_membership, read_settings
 from swarm.api.http import ApiHttp, decode_data
-from swarm.doctor.connectivity import REQUEST_TIMEOUT_S, VERSION_HINT
+from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
 from swarm.doctor.eligibility import WorkerDiagnostics, check_diagnostics
 from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warning, wrong
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput, UntrustedSettings
@@ -174,11 +174,11 @@ def check_worker(home: Home) -> Iterator[Finding]:
         return  # reported by the connectivity check
     except ApiError as exc:
         if exc.code == RefusalCode.VERSION_UNSUPPORTED:
-            yield from_error("version", exc, VERSION_HINT)
+            yield from_error("version", exc)
         elif exc.status in {401, 403}:
             address = read_address(home.path)
             yield from_error("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
-        else:
+        elif exc.code != RefusalCode.VERSION_UNSUPPORTED:  # the connectivity check reports that too
             yield from_error("key", exc)
         return
     yield ok("key", f"{home.url} accepts this worker's key")

@@ -32,7 +32,7 @@ def test_arguments_are_validated_before_starting() -> None:
     ("options", "spelling"),
     [
         ({"scope": "page"}, "options={'scope': 'page'}"),
-        ({"rules": {"depth": 1}}, "options= for a dictionary of options"),
+        ({"rules": {"depth": 1}}, "options= for a dictionary of options, or extract= for one of fields"),
         ({"options": "select::text"}, "extract={'options': 'select::text'}"),
         ({"max_pages": 3}, "options={'max_pages': 3}"),
         ({"rate": 50}, "rate_per_s=50"),

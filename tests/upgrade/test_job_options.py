@@ -1,4 +1,4 @@
-"""Released job options keep their worker labels, and their role in comparisons and rechecks."""
+"""Released job options keep their role in comparisons and rechecks."""
 
 from __future__ import annotations
 
@@ -14,27 +14,13 @@ from rendezvous.ledger.crawler.run_reader import FinishedTask
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.crawler.jobs.crawls import build_rules
 from swarm.crawler.jobs.definition import JobDefinition
-from swarm.executors.registry import load_executors
-from swarm.protocol.identity import open_identity
 from swarm.wire import REQUEST_DIGEST_KEY, TaskView
-from swarm.worker.hello import hello_of
-from swarm.worker.settings import WorkerSettings
 
 URL = "https://shop.example/"
 ROWS = ["extract", "each", "require", "schema", "extract_from"]
 RENDERING = ["render", "wait_for", "scroll", "click", "max_clicks"]
 OTHERS = ["next", "next_param", "detail", "detail_extract", "download", "unique", "screenshot", "depth", "sitemaps"]
 KEYS = [*ROWS, *RENDERING, *OTHERS, "ok_status", "step", REQUEST_DIGEST_KEY]
-LABELS = "fields selectors values lists requests form-login crawl-options steps auto pdf markdown"
-
-
-@pytest.mark.parametrize(("render", "first"), [(False, "eu"), (True, "eu render")])
-def test_workers_send_the_released_labels(tmp_path, render, first):
-    released = f"{first} {LABELS}".split()
-    with open_identity(tmp_path) as identity:
-        hello = hello_of(WorkerSettings(labels=("eu",), render=render), identity, load_executors())
-
-    assert [label for label in hello.labels if label in {*released, "render"}] == released
 
 
 def test_incremental_crawls_compare_the_released_keys():

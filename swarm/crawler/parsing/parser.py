@@ -170,17 +170,12 @@ class Parser:
         """
         if positional:
             raise TypeError("pass further arguments as keywords")
-        values = await self.analyze(name_analysis(function), pages, **arguments)
-        result: _R = msgspec.convert(values, find_result_type(function))
-        return result
-
-    async def analyze(self, function: str, pages: Sequence[Capture], **arguments: object) -> Any:
-        """Call a function by name, and return its result as JSON values. Prefer ``run``, which is typed."""
         sources = [
             PageSource(page.final_url, page.body, page.charset, page.headers.get("content-type")) for page in pages
         ]
-        _, body = await self._call(*encode_analysis(function, sources, arguments), pages[0].final_url)
-        return orjson.loads(body)
+        _, body = await self._call(*encode_analysis(name_analysis(function), sources, arguments), pages[0].final_url)
+        result: _R = msgspec.convert(orjson.loads(body), find_result_type(function))
+        return result
 
     async def _call(self, head: bytes, body: bytes, url: str) -> tuple[dict[str, Any], bytes]:
         """Send a request, and convert its errors to ``TaskFailed``."""

@@ -15,7 +15,7 @@ SECOND = "2" * 36
 
 
 def test_an_entry_replaces_that_of_its_task_at_any_position(tmp_path: Path) -> None:
-    with closing(Spool(tmp_path, ["run"])) as spool:  # an older root reports no positions
+    with closing(Spool(tmp_path, ["run"])) as spool:  # as stored by an earlier release, without positions
         spool.add(FIRST, b"stale")
         spool.add(SECOND, b"stale")
 

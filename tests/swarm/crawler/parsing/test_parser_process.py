@@ -244,7 +244,7 @@ async def test_parser_inherits_only_what_python_needs(children: Children, monkey
 
 
 async def test_the_scrapes_of_a_worker_share_its_parser(children: Children, tmp_path: Path) -> None:
-    async def fetch(url: str) -> Capture:
+    async def fetch(url: str, *, accept: str) -> Capture:
         return page(b"<h1>here</h1>")
 
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=None), owed=list)
@@ -271,4 +271,3 @@ async def test_analysis_returns_the_type_that_its_function_declares() -> None:
         assert isinstance((await parser.run(analyses.read_signs, [table]))[0], ScriptSigns)
         hints = await parser.run(list_hints, [table, page(b"<p>Tea</p>")])
         assert [one.button for one in hints] == ["button", None]
-        assert ["table", 5] in await parser.analyze("auto.suggest.suggest_types", [table])  # the released form
