@@ -31,9 +31,7 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
         except ApiUnreachable:
             return  # reported by the connectivity check
         except ApiError as exc:
-            if exc.code == RefusalCode.VERSION_UNSUPPORTED:
-                yield from_error("version", exc)
-            else:
+            if exc.code != RefusalCode.VERSION_UNSUPPORTED:  # the connectivity check reports that too
                 yield from_error("key", exc, f"ask the operator for an API key, then run: swarm login {quote(url)}")
             return
         yield ok("key", f"valid; owner {account.owner}, role {account.role}")

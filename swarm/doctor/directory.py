@@ -173,9 +173,7 @@ def check_worker(home: Home) -> Iterator[Finding]:
     except ApiUnreachable:
         return  # reported by the connectivity check
     except ApiError as exc:
-        if exc.code == RefusalCode.VERSION_UNSUPPORTED:
-            yield from_error("version", exc)
-        elif exc.status in {401, 403}:
+        if exc.status in {401, 403}:
             address = read_address(home.path)
             yield from_error("key", exc, f"the operator can readmit it with: swarm-root admit {address}")
         elif exc.code != RefusalCode.VERSION_UNSUPPORTED:  # the connectivity check reports that too
