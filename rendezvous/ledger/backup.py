@@ -28,7 +28,7 @@ from rendezvous.ledger.db.errors import driver_message, name_of, unavailable
 from rendezvous.ledger.db.hosts import build_connect_options
 from rendezvous.ledger.db.migrate import atomic_file, copy_sqlite, migrate, migration_state
 from rendezvous.ledger.db.postgres import WRITE_LOCK, lock_key
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 from swarm.errors import ConfigurationError, LedgerUnavailable
 
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"

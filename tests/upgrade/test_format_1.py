@@ -19,7 +19,7 @@ from harness.services.postgres import Postgres, find_binary
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable

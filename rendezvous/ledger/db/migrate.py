@@ -168,7 +168,7 @@ def _create(execute: Callable[[str], object], versions: Versions, *, postgres: s
         for statement in SCHEMA_FILE.read_text().split(";\n")[:-1]:  # executescript() would commit first
             execute(statement)
     else:
-        from rendezvous.ledger.db.schema import metadata
+        from rendezvous.ledger.db.tables import metadata
 
         metadata.create_all(postgres, checkfirst=False)
     execute("INSERT INTO last_writer (n, holder) VALUES (1, 0)")

@@ -33,6 +33,8 @@ from rendezvous.ledger.db import (
 from rendezvous.ledger.db.schema import Number, metadata, partial
 from swarm.model import Status
 
+__all__ = ["metadata"]  # it has every table only when it is imported from here
+
 # ── tasks ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 jobs = Table(

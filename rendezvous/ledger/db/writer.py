@@ -110,7 +110,7 @@ class Sql:
         """Return a FROM clause that expands a JSON array, or None if a parameter is not a column of the table."""
         from sqlalchemy import URL
 
-        from rendezvous.ledger.db.schema import metadata
+        from rendezvous.ledger.db.tables import metadata
 
         columns = metadata.tables[table].columns
         if not all(name.removeprefix(_GUARD_PREFIX) in columns for name in self.names):

@@ -5,7 +5,7 @@ After adding one that belongs to a job, add it to ``rendezvous.ledger.transfer.f
 
 from __future__ import annotations
 
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.models.rows import _Body
 from rendezvous.ledger.transfer.format import Progress, Row, State
 from swarm.wire import NewTask

@@ -5,7 +5,7 @@ from typing import Any
 from alembic import context
 from sqlalchemy import Connection, Table, event, inspect
 
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 
 applied = context.config.attributes.get("applied")
 

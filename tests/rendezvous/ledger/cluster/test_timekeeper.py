@@ -24,7 +24,7 @@ from rendezvous.ledger.cluster.timekeeper import (
     Timekeeper,
 )
 from rendezvous.ledger.core import LedgerCore
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.ops import HoldHost, Probe

@@ -13,8 +13,9 @@ from harness.unsynced import DURABLE_PRAGMAS
 from rendezvous.ledger.db.engine import open_engine, open_plain_engine, open_reading_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.reading import ReadingDatabase
-from rendezvous.ledger.db.schema import build_sqlite_script, metadata
+from rendezvous.ledger.db.schema import build_sqlite_script
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE
+from rendezvous.ledger.db.tables import metadata
 from swarm.errors import LedgerUnavailable
 
 

@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from harness.ledger import ALICE, FAST, World, check_consistency, new_task
-from rendezvous.ledger.db.schema import metadata
+from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.jobs.deletion import BATCH_SIZE, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.ops import Cancel, Submit
 from rendezvous.ledger.progress import SampleJobs
