@@ -144,6 +144,20 @@ def to_json(value: Any) -> Any:
     return msgspec.json.decode(msgspec.json.encode(value))
 
 
+def without_placeholder_urls(value: Any) -> Any:
+    """Remove from a JSON value the ``task://`` URLs that roots up to 0.7.0 invented for some clients."""
+    if isinstance(value, dict):
+        return {name: without_placeholder_urls(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return [without_placeholder_urls(item) for item in value if not str(item).startswith("task://")]
+    return value
+
+
+def check_response(current: Any, recorded: Any) -> None:
+    """Assert that an API response has all that the recorded one had."""
+    assert without_placeholder_urls(without_new_fields(current, recorded)) == without_placeholder_urls(recorded)
+
+
 def without_new_fields(current: Any, recorded: Any) -> Any:
     """Remove from a JSON value, at any depth, the fields that its recorded counterpart lacks."""
     if isinstance(current, dict) and isinstance(recorded, dict):

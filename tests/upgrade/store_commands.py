@@ -51,12 +51,9 @@ OUTPUTS: Final = (
 _FIELDS: Final = ("--each", "li", "-e", "name=a::text")
 _CRAWL: Final = ("crawl", f"{SITE}/list/1", *_FIELDS)
 _LISTS_ONLY: Final = ("--exclude", "/item/*")
-PYTHON_CRAWL: Final[dict[str, Any]] = {
-    "each": "li",
-    "name": "a::text",
-    "rules": {"exclude": ["/item/*"]},
-    "resumable": True,
-}
+PYTHON_CRAWL: Final[dict[str, Any]] = {"each": "li", "name": "a::text", "resumable": True}
+#: The recordings up to format 8 passed these as ``rules``.
+PYTHON_CRAWL_OPTIONS: Final = {"exclude": ["/item/*"]}
 
 _MODULES: Final = {"swarm": "swarm.cli.swarm", "swarm-worker": "swarm.cli.worker", "swarm-root": "rendezvous.cli"}
 _CRASH_BEFORE_DELETING: Final = "import os, pathlib; pathlib.Path.unlink = lambda *_, **__: os._exit(1)"
@@ -116,6 +113,14 @@ COMMANDS: Final = (
     ),
     Command("markdown", (*_CRAWL[:2], *_LISTS_ONLY, "--markdown"), ("out.md", "docs/"), completed=3, since=4),
     Command("submit", ("submit", *(SITE + page for page in PAGES), *_FIELDS), ("out.jsonl",), completed=5, since=3),
+    # Its tasks require the labels "fields" and "values".
+    Command(
+        "filters",
+        ("submit", *(SITE + page for page in PAGES), "--each", "li", "-e", "name=a text:"),
+        ("out.jsonl",),
+        completed=5,
+        since=8,
+    ),
 )
 
 
@@ -266,7 +271,8 @@ def record(code: Path, data_format: int, directory: Path, cluster: Postgres) -> 
                     with recorder.start("swarm-worker", ready["door"], *worker_options):
                         for command in commands:
                             recorder.interrupt(command, command.outputs[0], api)
-                        arguments = (f"{SITE}/list/1", ready["door"], key, json.dumps(PYTHON_CRAWL))
+                        keywords = {**PYTHON_CRAWL, "rules" if data_format <= 8 else "options": PYTHON_CRAWL_OPTIONS}
+                        arguments = (f"{SITE}/list/1", ready["door"], key, json.dumps(keywords))
                         recorder.crash(_CRASH_AFTER_ONE_ROW, *arguments, name="python")
                 for command in commands:
                     for output in command.outputs[1:]:

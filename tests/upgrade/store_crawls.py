@@ -237,14 +237,14 @@ def delete_machine_files(home: Path) -> None:
             file.unlink()
 
 
-def _replace_holder(home: Path, ledger: str | None) -> None:
+def replace_holder(data: Path, ledger: str | None = None) -> None:
     """Replace the host name and path of the root that last used the wallet."""
     update = "UPDATE senders SET holder = 'example:/var/lib/task-swarm/root'"
     if ledger is not None:
         with psycopg.connect(ledger) as server:
             server.execute(update)
         return
-    with closing(sqlite3.connect(home / ROOT_DATA / "ledger.sqlite")) as file:
+    with closing(sqlite3.connect(data / "ledger.sqlite")) as file:
         file.executescript(f"{update}; VACUUM")
 
 
@@ -268,7 +268,7 @@ def record(home: Path, ledger: str | None, rpc: str | None, exports: bool) -> No
                     _run_crawls(home, paused)
             subprocess.run(["swarm", "schedule", "add", "tea", "@yearly", *paused], check=True)
             (home / "responses.json").write_text(json.dumps(_record_responses(api)))
-    _replace_holder(home, ledger)
+    replace_holder(home / ROOT_DATA, ledger)
     delete_machine_files(home)
 
 

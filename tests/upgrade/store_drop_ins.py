@@ -2,8 +2,9 @@
 
 ``scripts/dev/old_data --drop-ins`` calls ``record``. The result has each run's home directory, with its journal, and
 what the run printed. The remote run also has its root's data, with tasks that no worker has taken. A run with ``--on``
-has its private root, and the host's disk in ``host``. The user in ``added-host`` has added two hosts. Tasks name the
-standard library's directory, so record with an environment of the system's Python.
+has its private root, and the host's disk in ``host``. The user in ``added-host`` has added two hosts. The run in
+``spot-checked`` is remote too, and has its own program. Tasks name the standard library's directory, so record with an
+environment of the system's Python.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from tests.upgrade.store_crawls import delete_machine_files
 from tests.upgrade.store_functions import ROOT_OPTIONS
 
 PROGRAM: Final = "drop_in_program.py"
+SPOT_CHECKED_PROGRAM: Final = "spot_checked_program.py"
 OUTPUT: Final = "output.txt"
 #: Journals and tasks have absolute paths, so the program always sees its home directory here.
 HOME: Final = Path("/srv")
@@ -48,9 +50,14 @@ _ARGUMENTS: Final = {
     "on-host": ("--on", _HOST, "--no-local", *_SHARED_FILES, PROGRAM, "remote"),
     "in-place": ("--on", IN_PLACE, "--no-local", PROGRAM, "local"),
     "added-host": ("--on", "lab1", "--no-local", PROGRAM, "remote"),
+    "spot-checked": ("--acceptance", "spot-check", "--no-local", SPOT_CHECKED_PROGRAM),
 }
 #: The places of the releases that lack some.
-_EARLIER_PLACES: Final = {"0.4.0": ("local", "remote"), "0.5.0": ("local", "remote", "on-host", "in-place")}
+_EARLIER_PLACES: Final = {
+    "0.4.0": ("local", "remote"),
+    "0.5.0": ("local", "remote", "on-host", "in-place"),
+    "0.6.0": ("local", "remote", "on-host", "in-place", "added-host"),
+}
 #: These have third-party files or paths of the recording machine, or the program makes them again.
 _OMITTED: Final = (
     *("*/venv", "*/.cache", "*/project/data", "*/project/results", "*/host/venv", "in-place/host/*"),
@@ -113,14 +120,20 @@ def record(code: Path, directory: Path) -> None:
 
 
 def interrupt(code: Path, version: str, home: Path) -> None:
-    """Create a home directory with a run that was killed after two calls."""
+    """Create a home directory with a run that was killed after its first calls."""
     (home / "project").mkdir(parents=True)
-    shutil.copy(Path(__file__).with_name(PROGRAM), home / "project")
+    program = SPOT_CHECKED_PROGRAM if home.name == "spot-checked" else PROGRAM
+    shutil.copy(Path(__file__).with_name(program), home / "project")
     install_metadata(home, version)
     if home.name == "added-host":
         manage_hosts(home, code, "add", "--yes", "lab1", IN_PLACE)
-    run = _interrupt_remote if home.name == "remote" else _interrupt_without_login
-    (home / OUTPUT).write_text(run(code, home))
+    if home.name == "remote":
+        output = _interrupt_remote(code, home, lines=4, labels={"sandbox:files"})
+    elif home.name == "spot-checked":
+        output = _interrupt_remote(code, home, lines=1, labels={"sandbox:verdicts", "sandbox:replacements"})
+    else:
+        output = _interrupt_without_login(code, home)
+    (home / OUTPUT).write_text(output)
 
 
 def _interrupt_without_login(code: Path, home: Path) -> str:
@@ -131,18 +144,24 @@ def _interrupt_without_login(code: Path, home: Path) -> str:
     return output
 
 
-def _interrupt_remote(code: Path, home: Path) -> str:
+def _interrupt_remote(code: Path, home: Path, *, lines: int, labels: set[str]) -> str:
+    """Stop the worker after some lines of output, and kill the program once it has tasks that require the labels."""
+
+    def count_pending() -> int:
+        tasks = root.api.call("GET", "/v1/tasks", status="pending").ok()["items"]
+        return sum(labels <= set(task["requires"]["labels"]) for task in tasks)
+
     with tempfile.TemporaryDirectory() as scratch, Scene(Path(scratch), cold_start=True, source=code) as scene:
         root = scene.root(*ROOT_OPTIONS)
         releases.allow_code(root)
         worker = releases.start_worker(root, code, name="alice")
         with start_program(home, code, root) as program:
             scene.closing.callback(program.kill)
-            output = "".join(program.stdout.readline() for _ in range(4))
-            assert output.count("Quote") == 2, program.stderr.read()
+            output = "".join(program.stdout.readline() for _ in range(lines))
+            assert output.count("\n") == lines, program.stderr.read()
             worker.process.stop()
             print(file=program.stdin, flush=True)
-            until(lambda: len(root.api.call("GET", "/v1/tasks", status="pending").ok()["items"]) >= 2, "the tasks")
+            until(lambda: count_pending() >= 2, "the tasks")
             program.kill()
         root.process.stop()
         shutil.move(root.data, home)

@@ -27,7 +27,7 @@ _ENVIRONMENT: Final = {"PYTHONDONTWRITEBYTECODE": "1"}
 
 def find_job(root: Root, name: str) -> dict[str, Any]:
     """Return the oldest job with this name, or an empty dictionary."""
-    jobs = [job for job in root.api.call("GET", "/v1/jobs").ok()["items"] if job["name"] == name]
+    jobs = [job for job in root.api.call("GET", "/v1/jobs").ok()["items"] if job.get("name") == name]
     return min(jobs, key=lambda job: job["created_at"], default={})
 
 

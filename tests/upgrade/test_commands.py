@@ -34,7 +34,7 @@ from tests.upgrade.store_crawls import ROOT_OPTIONS, WORKER_OPTIONS
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-commands")]
 
-FORMATS = range(1, 8)
+FORMATS = range(1, 9)
 RELEASES = [pytest.param(data_format, id=f"format_{data_format}") for data_format in FORMATS]
 #: The list page and the number of each item, in the site's order.
 ITEMS = [(SITE + page, item) for page, items in PAGES.items() for item in items]
@@ -207,11 +207,9 @@ def test_an_interrupted_python_crawl_resumes(root: Root, monkeypatch: pytest.Mon
     enter(root.scene.directory / "python", root, monkeypatch)
     jobs = list_jobs(root)
 
-    arguments = dict(recorded.PYTHON_CRAWL)
-    arguments["options"] = arguments.pop("rules")  # the upgrade step of 0.8.0
-
     with Client(root.url, root.operator_key) as client:
-        rows = list(swarm.crawl(f"{SITE}/list/1", client=client, **arguments))
+        options = recorded.PYTHON_CRAWL_OPTIONS
+        rows = list(swarm.crawl(f"{SITE}/list/1", client=client, options=options, **recorded.PYTHON_CRAWL))
 
     assert list_jobs(root) == jobs
     assert Counter((row["_url"], row["name"]) for row in rows) == {(url, f"Item {item}"): 1 for url, item in ITEMS}

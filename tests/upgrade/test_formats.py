@@ -1,4 +1,4 @@
-"""Data stored in formats 2 to 7 opens whole, and its paused crawls resume."""
+"""Data stored in formats 2 to 8 opens whole, and its paused crawls resume."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ HERE = Path(__file__).parent
 #: The recording of a ledger and the start of a test take less than this together.
 MAX_UPTIME_S = 600
 #: The formats that were recorded with ``--exports``.
-WITH_EXPORTS = ("format_4", "format_5", "format_6", "format_7")
+WITH_EXPORTS = ("format_4", "format_5", "format_6", "format_7", "format_8")
 PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(("format_3", *WITH_EXPORTS), recorded.LOGIN_CRAWL)}
 
 

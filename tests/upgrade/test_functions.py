@@ -1,4 +1,4 @@
-"""The function jobs that versions 0.2.0 to 0.4.0 stored open whole and resume, and their programs still run."""
+"""The function jobs that versions 0.2.0 to 0.7.0 stored open whole and resume, and their programs still run."""
 
 import hashlib
 import json
@@ -15,22 +15,21 @@ from swarm.client import Client
 from swarm.content.call_values import from_json
 from tests.upgrade.pool_program import CALLS_BEFORE_STALL, LONG_TEXT, PRICES, TEXTS, VALUES
 from tests.upgrade.recordings import extract_recording
-from tests.upgrade.snapshot import without_new_fields
+from tests.upgrade.snapshot import check_response
 from tests.upgrade.store_functions import PROGRAM, ROOT_OPTIONS, WORKER_OPTIONS, find_job
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-functions")]
 
-FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6", "0.4.0": "format_7"}
+FORMATS = {"0.2.0": "format_5", "0.3.0": "format_6", "0.4.0": "format_7", "0.7.0": "format_8"}
 LEDGERS = ["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)]
 
 
 @contextmanager
-def open_recorded_swarm(request, archive_name, ledger):
+def open_recorded_swarm(request, archive_name, ledger, options=ROOT_OPTIONS):
     """Start today's root on a recorded data directory."""
-    directory = request.getfixturevalue("tmp_path_factory").mktemp("functions")
+    directory = request.getfixturevalue("tmp_path_factory").mktemp("recording")
     extract_recording(archive_name, directory)
     home = directory / ledger
-    options = ROOT_OPTIONS
     if ledger == "postgresql":
         database = request.getfixturevalue("postgres").new_database()
         engine = open_engine(database)
@@ -55,7 +54,7 @@ def root(request, version):
 
 def check_responses(root):
     for path, expected in json.loads((root.scene.directory / "responses.json").read_text()).items():
-        assert without_new_fields(root.api.call("GET", path).ok(), expected) == expected, path
+        check_response(root.api.call("GET", path).ok(), expected)
 
 
 def check_output(root, program_name):

@@ -1,4 +1,4 @@
-"""The sent code and the arrays that versions 0.3.0 and 0.4.0 stored open whole, and their interrupted jobs resume."""
+"""The sent code and the arrays that versions 0.3.0 to 0.7.0 stored open whole, and their interrupted jobs resume."""
 
 import numpy as np
 import pytest
@@ -22,7 +22,7 @@ from tests.upgrade.test_functions import (
 pytestmark = pytest.mark.xdist_group("recorded-code")
 
 
-@pytest.fixture(scope="module", params=["0.3.0", "0.4.0"])
+@pytest.fixture(scope="module", params=["0.3.0", "0.4.0", "0.7.0"])
 def version(request):
     return request.param
 

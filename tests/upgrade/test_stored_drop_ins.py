@@ -1,11 +1,13 @@
-"""Today's worker runs the drop-ins' tasks that 0.4.0 to 0.6.0 stored, and today's caller resumes their runs."""
+"""Today's worker runs the drop-ins' tasks that 0.4.0 to 0.7.0 stored, and today's caller resumes their runs."""
 
 import base64
 import io
 import os
 import pickletools
 import re
+import sqlite3
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -41,8 +43,10 @@ ARCHIVES = {
     "0.4.0": "format_7.drop_ins.tar.xz",
     "0.5.0": "release_0.5.0.drop_ins.tar.xz",
     "0.6.0": "release_0.6.0.drop_ins.tar.xz",
+    "0.7.0": "format_8.drop_ins.tar.xz",
 }
-WITH_HOSTS = ["0.5.0", "0.6.0"]
+WITH_HOSTS = ["0.5.0", "0.6.0", "0.7.0"]
+WITH_ADDED_HOSTS = ["0.6.0", "0.7.0"]
 
 
 def unpack(version, directory):
@@ -124,8 +128,9 @@ def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path):
 
 
 @pytest.mark.sandbox
-def test_added_hosts_are_listed(tmp_path):
-    listing = manage_hosts(unpack("0.6.0", tmp_path) / "added-host", PROJECT, "list")
+@pytest.mark.parametrize("version", WITH_ADDED_HOSTS)
+def test_added_hosts_are_listed(version, tmp_path):
+    listing = manage_hosts(unpack(version, tmp_path) / "added-host", PROJECT, "list")
 
     rows = [re.split(" {2,}", line)[:3] for line in listing.splitlines()[1:] if not line.startswith(" ")]
     assert rows == [[IN_PLACE, "1", "in place"], ["lab1", "1", "sandbox"]]
@@ -133,8 +138,9 @@ def test_added_hosts_are_listed(tmp_path):
 
 
 @pytest.mark.sandbox
-def test_run_on_an_added_host_resumes_without_options_for_its_files(tmp_path):
-    home = unpack("0.6.0", tmp_path) / "added-host"
+@pytest.mark.parametrize("version", WITH_ADDED_HOSTS)
+def test_run_on_an_added_host_resumes_without_options_for_its_files(version, tmp_path):
+    home = unpack(version, tmp_path) / "added-host"
 
     assert "Reused the results of 2 of 5 calls." in resume(home, None)
 
@@ -180,6 +186,25 @@ def test_remote_run_resumes_with_the_results_of_both_releases(homes, root):
     assert calls.endswith(b"swarm-format:1")
 
 
+@pytest.mark.sandbox
+def test_tasks_that_require_retired_labels_run_and_their_program_resumes(tmp_path):
+    home = unpack("0.7.0", tmp_path) / "spot-checked"
+    install_metadata(home, swarm.__version__)
+    with closing(sqlite3.connect(home / "root-data/ledger.sqlite")) as ledger, ledger:
+        ledger.execute("UPDATE workers SET hello = '{}'")  # or spot checks would wait 30 s for the recorded worker
+    with Scene(home) as scene:
+        root = scene.root(*ROOT_OPTIONS)
+        job = find_job(root, "spot_checked_program")["id"]
+        assert root.api.job(job)["counts"] == {"completed": 1, "pending": 2}
+        releases.start_worker(root, PROJECT, name="bob")
+        until(lambda: root.api.job(job)["counts"] == {"completed": 3}, "the pending tasks")
+
+        output, messages = start_program(home, PROJECT, root, "--resume").communicate("\n", TEST_TIMEOUT_S)
+
+    assert output == "[7]\n[[7, 33], [7, 33, 64]]\n", messages
+    assert "Reused the results of 3 of 3 calls." in messages
+
+
 def test_format_lists_the_names_in_the_recorded_tasks(root, tasks):
     downloads = root.scene.directory.glob("bob/worker-bob/**/pickle")  # only workers may read a job's inputs
     inputs = {raw_cid(data): data for data in map(Path.read_bytes, downloads)}
@@ -191,7 +216,7 @@ def test_format_lists_the_names_in_the_recorded_tasks(root, tasks):
     from_cloudpickle = {name for name in names if name[0].startswith(f"{dropin_format.CLOUDPICKLE}.")}
     assert from_cloudpickle
     assert names - from_cloudpickle <= listed
-    # The recorded program has no packages. test_mixed_releases.py sends the options of one.
+    # The recorded program has no packages.
     assert listed - names == {("swarm.dropin.library_options", "apply_options")}
 
 
