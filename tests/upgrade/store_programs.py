@@ -1,7 +1,7 @@
-"""Recorder of what the programs in ``programs`` print and write when a release runs them.
+"""Recorder of what the programs in ``programs`` print and write when 0.7.0 runs them.
 
-After changing a program or adding a release, run ``python -m tests.upgrade.store_programs``. Each line that a program
-prints has the form ``LABEL: VALUE``.
+After changing a program, run ``python -m tests.upgrade.store_programs``. The programs use only what the user docs of
+0.7.0 show. Each line that they print has the form ``LABEL: VALUE``.
 """
 
 from __future__ import annotations
@@ -20,17 +20,13 @@ from harness.package_index import Index
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene
 from harness.tied import tied
-from tests.upgrade.releases import COMMITS, extract_release
+from tests.upgrade.releases import allow_code, extract_release
+from tests.upgrade.store_crawls import ROOT_OPTIONS
 
 PROGRAMS: Final = Path(__file__).with_name("programs")
 RECORDING: Final = PROGRAMS / "recorded.json"
-#: For each program and route, the releases that can run it.
-RUNS: Final = {
-    "orders-local": ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"),
-    "orders-installed": ("0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"),
-    "invoices-local": ("0.3.0", "0.4.0", "0.5.0", "0.6.0"),
-    "invoices-sent": ("0.3.0", "0.4.0", "0.5.0", "0.6.0"),
-}
+#: Each program and its route. With ``embedded``, the program starts the swarm's only worker.
+RUNS: Final = ("orders-local", "orders-installed", "invoices-local", "invoices-sent", "totals-local", "shop-embedded")
 #: The notice of a bundle, with its size and digest, and a worker's address.
 _VARYING: Final = re.compile(r"^Sending code .*\n(  .*\n)*|^\[0x.*?\] ", re.MULTILINE)
 
@@ -49,13 +45,14 @@ def observe(run: str, directory: Path, source: Path = PROJECT) -> dict[str, Any]
     }
     with Scene(directory, cold_start=source != PROJECT, source=source) as scene:
         if route != "local":
-            root = scene.root("--p2p", "off")
+            root = scene.root(*ROOT_OPTIONS)
+        if route in ("installed", "sent"):
             options = ["--tasks", program] if route == "installed" else ["--accept-code"]
             scene.worker(root, "--p2p", "off", "--processes", "1", *options, name="alice", env=environment)
-            environment |= {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
         if route == "sent":
-            consent = scene.start("allow", ["swarm-root", "code", "allow", "operator", "--data", str(root.data)])
-            assert consent.wait(TEST_TIMEOUT_S) == 0, scene.tails()
+            allow_code(root)
+        if route != "local":
+            environment |= {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "JOIN_LINK": root.join_link}
         environment |= {"PATH": os.environ["PATH"], "PYTHONPATH": str(source), "SWARM_PROCESSES": "1"}
         command = tied([sys.executable, "-u", "-X", "utf8", program])
         done = subprocess.run(
@@ -72,13 +69,12 @@ def observe(run: str, directory: Path, source: Path = PROJECT) -> dict[str, Any]
 
 
 def main() -> None:
-    recorded: dict[str, dict[str, Any]] = {run: {} for run in RUNS}
-    for release in COMMITS:
-        with tempfile.TemporaryDirectory() as scratch:
-            source = extract_release(release, Path(scratch, release))
-            for run in (run for run in RUNS if release in RUNS[run]):
-                with tempfile.TemporaryDirectory() as directory:
-                    recorded[run][release] = observe(run, Path(directory), source)
+    recorded = {}
+    with tempfile.TemporaryDirectory() as scratch:
+        source = extract_release("0.7.0", Path(scratch, "release"))
+        for run in RUNS:
+            with tempfile.TemporaryDirectory() as directory:
+                recorded[run] = observe(run, Path(directory), source)
     RECORDING.write_text(json.dumps(recorded, indent=2) + "\n")
 
 

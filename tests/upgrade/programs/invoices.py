@@ -1,4 +1,4 @@
-"""A program for 0.3.0, with plain functions and the newer options of task functions."""
+"""A program for 0.7.0, with plain functions and the options of task functions."""
 
 import dataclasses
 import datetime

@@ -1,4 +1,4 @@
-"""A program for 0.2.0, with task functions."""
+"""A program for 0.7.0, with task functions."""
 
 import asyncio
 import functools
@@ -106,9 +106,8 @@ def show_errors(pool):
     errors = {how: pool.submit(fail, how).exception() for how in ("own", "key", "exit", "empty", "secret", "timeout")}
     errors |= {function.__name__: pool.submit(function).exception() for function in (crash, hang)}
     for name, error in errors.items():
-        print(f"{name} error:", isinstance(error, swarm.TaskError), error.function, error.reason, error.type_name)
+        print(f"{name} error:", isinstance(error, swarm.TaskError), error.reason)
         print(f"{name} message:", [error.message, str(error), str(pickle.loads(pickle.dumps(error)))])  # noqa: S301
-        print(f"{name} frames:", [frame.split()[-1] for frame in error.traceback])
     print("empty args:", errors["empty"].args)
     print("args:", errors["own"].args)
     print("exact class:", type(errors["own"]) is swarm.TaskError)
