@@ -46,8 +46,6 @@ def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = Fals
         return Decision(is_named, names.KEY)
     if is_named and names.is_data_directory(str(path.parent)):
         return Decision(True, names.OWN_KEY)
-    if is_cache_token(path):
-        return Decision(is_named, names.CREDENTIALS)
     text = read_text(path)
     for window in _read_windows(path) if text is None else [text]:
         if has_private_key(window):

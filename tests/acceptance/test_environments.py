@@ -13,6 +13,7 @@ from harness.package_index import Index, list_files, write_files
 from harness.scene import PROJECT, until
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
+from swarm.wire import MAX_LABELS
 from tests.acceptance.calls import lock_package, result, run_bundle
 
 MAIN = """
@@ -206,8 +207,8 @@ def test_workers_that_meet_requires_python_come_first_while_there_are_any(lab, t
     monkeypatch.syspath_prepend(tmp_path)
     function = importlib.import_module("particular").f
     options = ("--accept-code-from", "carol", "--label", "mixed")
-    crowding = [f"--label=filler{number}" for number in range(14)]  # these leave no room for the labels of its Pythons
-    other = lab.start_worker("unlabelled", *options, *crowding, *(f"--accept-code-from=r{n}" for n in range(8)))
+    crowding = [f"--label=filler{number}" for number in range(MAX_LABELS - 2)]  # no room is left for its Pythons
+    other = lab.start_worker("unlabelled", *options, *crowding)
     matching = lab.start_worker("matching", *options)
     client = lab.connect("carol")
     until(lambda: client.kind_support(CODE_KIND, labels=["mixed"]).workers == 2, "both workers")

@@ -64,10 +64,10 @@ def test_logins_and_settings_are_no_caches(home, file):
     assert find(f"~/{file}") is None
 
 
-def test_a_token_stays_only_if_it_is_in_a_cache(tmp_path):
+def test_a_token_stays_unless_it_is_named(tmp_path):
     tag = "Signature: 8a477f597d28d172789f06886806bc55\n"
     write_files(tmp_path, {"hf/stored_tokens": "a", "hf/hub/CACHEDIR.TAG": tag, "data/token": "a"})
     assert not decide_file(tmp_path / "hf/stored_tokens", {}).is_sent
     assert decide_file(tmp_path / "hf/stored_tokens", {}, is_named=True).is_sent
-    assert decide_file(tmp_path / "data/token", {}).is_sent
+    assert not decide_file(tmp_path / "data/token", {}).is_sent
     assert decide_file(tmp_path / "hf/hub/CACHEDIR.TAG", {}) == Decision(True)

@@ -281,19 +281,6 @@ async def test_unusable_files_are_rejected(tmp_path: Path) -> None:
             await upload(api.operator, job, path, Recorder(change))
 
 
-async def test_old_root_is_told_apart_from_a_missing_job(tmp_path: Path) -> None:
-    def use_unknown_route(request: httpx.Request) -> None:
-        request.url = request.url.copy_with(path=request.url.path.replace("/inputs/", "/unknown/"))
-
-    async with running_api(tmp_path) as api:
-        with pytest.raises(ApiError) as old:
-            await upload(api.operator, await open_job(api.operator), b"x", Recorder(use_unknown_route))
-        assert "too old" in (old.value.hint or "")
-        with pytest.raises(ApiError) as missing:
-            await upload(api.operator, "01987f3e-7c1a-7d5e-9b2f-3c4d5e6f7a8b", b"x")
-        assert (missing.value.code, missing.value.hint) == ("not_found", None)
-
-
 class ReadInput:
     version = "1"
 

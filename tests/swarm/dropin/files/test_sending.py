@@ -70,22 +70,19 @@ def test_private_files_stay_and_are_named(data):
     }
 
 
-def test_the_keys_of_the_swarm_stay_and_other_logins_are_named(data, monkeypatch):
+def test_keys_and_logins_stay_and_a_secret_in_another_file_is_named(data, monkeypatch):
     key = "srq_" + "SECRET" * 7 + "1"
     own = {"swarm/profile.json": f'{{"key": "{key}"}}', "root/swarm.key": "", "root/wallet.json": "SECRET"}
     own["large.log"] = " " * 2_000_000 + key
-    logins = {"hub/token": "x", "me_accessKeys.csv": "x", "rclone.conf": "x", "run.ipynb": "out: planted-token-7"}
-    write_files(data, own | logins | {"rows.csv": "timestamp,1"})
+    logins = {"hub/token": "x", "me_accessKeys.csv": "x", "rclone.conf": "x"}
+    write_files(data, own | logins | {"run.ipynb": "out: planted-token-7", "rows.csv": "timestamp,1"})
     root = Root()
     assert b"SECRET" not in root.share(data)
-    assert (root.withheld, root.doubtful) == (
-        {"swarm/profile.json", "root", "large.log"},
-        logins.keys() - {"run.ipynb"},
-    )
+    assert (root.withheld, root.doubtful) == ({"swarm/profile.json", "root", "large.log", *logins}, set())
     monkeypatch.setenv("API_TOKEN", "planted-token-7")
     monkeypatch.setenv("SORT_KEY", "timestamp")
     root.share(data)
-    assert root.doubtful == logins.keys()
+    assert root.doubtful == {"run.ipynb"}
 
 
 def test_a_file_that_is_named_by_itself_is_sent_with_a_warning(data):
