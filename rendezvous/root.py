@@ -299,6 +299,7 @@ async def _open_ledger(stack: contextlib.AsyncExitStack, start: _StartUp) -> Led
             _ledger_settings(start.settings, start.signer, start.directory),
             shared_limiter=rate_limiter,
             checks_nonce=start.signer is not None,
+            data=start.directory.path,
         )
     )
     start.identity = attrs.evolve(start.identity, term=await ledger.read(lambda reader: reader.term()))

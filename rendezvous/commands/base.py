@@ -162,7 +162,7 @@ def print_fields(facts: Mapping[str, str]) -> None:
 
 @contextlib.contextmanager
 def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iterator[LedgerEngine]:
-    """Open the ledger database and, by default, migrate it. A running root may have it open too.
+    """Open the ledger database and, by default, migrate it if it is SQLite. A running root may have it open too.
 
     Without ``migrates``, the engine is always SQLAlchemy's, which backups need.
 
@@ -185,7 +185,7 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
         )
     try:
         if migrates:
-            migrate(engine)
+            migrate(engine, data=settings.data)
         yield engine
     finally:
         engine.dispose()

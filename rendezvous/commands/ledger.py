@@ -27,7 +27,7 @@ EXIT_MIGRATIONS_PENDING: Final = 1
     invoke_without_command=True,
     epilog="""\b
 Examples:
-  # apply pending migrations (run also does this)
+  # apply pending migrations (run also does this for SQLite)
   swarm-root migrate
   # list pending migrations without applying them
   swarm-root migrate --check --ledger postgresql://db.example/swarm
@@ -43,7 +43,8 @@ Examples:
 def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> None:
     """Migrate, back up or restore the ledger.
 
-    Without a subcommand, applies pending schema migrations. Put --data and --ledger before the subcommand.
+    Without a subcommand, applies pending schema migrations. Unlike `swarm-root upgrade`, this does not back up a
+    PostgreSQL ledger first. Put --data and --ledger before the subcommand.
     """
     context.obj = settings
     if context.invoked_subcommand is not None:
@@ -54,7 +55,9 @@ def migrate(context: click.Context, /, check: bool, settings: RootSettings) -> N
     from rendezvous.ledger.db.migrate import migration_state
 
     with existing_ledger(settings) as (engine, ledger_name):
-        schema = migration_state(engine) if check else migrate_ledger(engine)
+        schema = (
+            migration_state(engine) if check else migrate_ledger(engine, keeps_copy=engine.dialect.name == "sqlite")
+        )
     if not schema.missing:
         print_text(f"the ledger at {ledger_name} is up to date (schema {schema.present})")
         return

@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 import msgspec
@@ -521,8 +522,9 @@ async def open_ledger(
     busy_timeout_ms: int = BUSY_TIMEOUT_MS,
     shared_limiter: SharedRateLimiter | None = None,
     checks_nonce: bool = False,
+    data: Path | None = None,
 ) -> AsyncIterator[Ledger]:
-    """Open a ledger and migrate it to this version.
+    """Open a ledger, and migrate it to this version if it is SQLite.
 
     The context owns the writer thread, the reader threads and all connections. On exit, it waits for queued operations,
     unless PostgreSQL does not respond for ``SILENT_S``.
@@ -535,10 +537,11 @@ async def open_ledger(
         busy_timeout_ms: how long a statement waits for another process's lock on the database.
         shared_limiter: the shared rate limiter, if any.
         checks_nonce: hold back paid tasks whenever ``Ledger.awaits_nonce_check``. The caller must then check it.
+        data: the root's data directory, which an error may name.
 
     Raises:
         LedgerUnavailable: the database can't be opened or written. There is no fallback.
-        ConfigurationError: the location is invalid, or a newer version wrote the ledger.
+        ConfigurationError: the location is invalid, or the ledger has another version's schema.
     """
     settings = settings or LedgerSettings()
     engine = open_plain_engine(location, busy_timeout_ms=busy_timeout_ms)
@@ -551,7 +554,7 @@ async def open_ledger(
         connections = [OpenConnections(shared), OpenConnections(cast("Engine", reading))]
     try:
         with _warn_if_slow(shared) if shared else contextlib.nullcontext():
-            await asyncio.to_thread(migrate, engine)
+            await asyncio.to_thread(migrate, engine, data=data)
             await asyncio.to_thread(apply_default_rate_limit, engine, settings)
         reader = LedgerReader(reading, settings=settings)
         timekeeper = None

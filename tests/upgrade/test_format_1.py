@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+import shlex
 import sqlite3
 import subprocess
 from pathlib import Path
@@ -18,7 +19,7 @@ from harness.scene import RootApi, Scene, noop, until
 from harness.services.postgres import Postgres, find_binary
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.db.migrate import migrate, migration_state
 from rendezvous.ledger.db.tables import metadata
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
@@ -125,10 +126,25 @@ def _downgrade(engine: Engine, database: str) -> None:
     subprocess.run([*back, HERE / "format_1.pgdump"], check=True)
 
 
+@pytest.mark.parametrize("words", ["run --bind 127.0.0.1:0 --p2p off", "keys list"])
+def test_only_upgrade_migrates_postgresql(words: str, stored: Path, postgres_database: str) -> None:
+    engine = open_engine(postgres_database)
+    _downgrade(engine, postgres_database)
+
+    refused = run("swarm-root", *words.split(), "--data", str(stored), "--ledger", postgres_database)
+
+    assert (refused.returncode, migration_state(engine).present) == (2, "0013")
+    upgrade = shlex.split(refused.stderr.splitlines()[-1])
+    run(*upgrade).check_returncode()
+    assert not migration_state(engine).missing
+    assert Path(upgrade[2], "ledger.before-0014").exists()
+    engine.dispose()
+
+
 def test_postgresql_upgrades_again_after_downgrade(postgres_database: str) -> None:
     engine = open_engine(postgres_database)
     _downgrade(engine, postgres_database)
-    migrate(engine)
+    migrate(engine, keeps_copy=False)
     engine.dispose()
     check(Snapshot.read(HERE / "format_1.pgdump.snapshot.jsonl.gz"), postgres_database)
 
@@ -141,7 +157,7 @@ def test_migration_keeps_unrelated_postgresql_table(postgres_database: str) -> N
             connection.exec_driver_sql("DROP TABLE schedules")
             connection.exec_driver_sql("CREATE TABLE schedules AS SELECT 'the night bus' AS line")
         with pytest.raises(LedgerUnavailable, match="already exists"):
-            migrate(engine)
+            migrate(engine, keeps_copy=False)
         with engine.connect() as connection:
             assert connection.exec_driver_sql("SELECT line FROM schedules").scalar_one() == "the night bus"
     finally:

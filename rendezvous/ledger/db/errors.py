@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.ledger.db.sqlite import SqliteEngine, SqliteUrl
@@ -31,6 +32,15 @@ def name_of(url: sa.URL | SqliteUrl) -> str:
 
     url = url.difference_update_query(("password", "sslpassword"))
     return format_url(url.set(drivername=url.get_backend_name()))
+
+
+def list_location_options(url: sa.URL | None, data: Path | None) -> list[str]:
+    """Return the options of a suggested ``swarm-root`` command. A URL with a password becomes a placeholder."""
+    options = [] if data is None else ["--data", str(data)]
+    if url is not None:
+        has_password = url.password is not None or "password" in url.query
+        options += ["--ledger", "YOUR_LEDGER_URL" if has_password else name_of(url)]
+    return options
 
 
 def driver_message(exc: Exception) -> str:

@@ -1,12 +1,14 @@
 """Schema creation and Alembic migrations, run in a single transaction.
 
 An existing SQLite ledger is copied before it is migrated, so that the operator can return to the previous version.
+A PostgreSQL ledger is migrated only by the commands that are meant for it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 import sqlite3
 import time
 from collections.abc import Callable, Iterator
@@ -17,7 +19,7 @@ import attrs
 import structlog
 
 from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.errors import list_error_types, name_of, unavailable
+from rendezvous.ledger.db.errors import list_error_types, list_location_options, name_of, unavailable
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE, SqliteEngine, enable_auto_vacuum
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.process.portable import sync_file
@@ -100,18 +102,22 @@ def migration_state(engine: Engine) -> Versions:
         raise unavailable(engine, exc) from exc
 
 
-def migrate(engine: LedgerEngine, *, keeps_copy: bool = True) -> Versions:
+def migrate(engine: LedgerEngine, *, keeps_copy: bool = True, data: Path | None = None) -> Versions:
     """Create or upgrade the tables, and return the previous migration state.
 
     Args:
         engine: the ledger's database.
-        keeps_copy: copy a SQLite ledger to ``NAME.before-REVISION`` before upgrading it.
+        keeps_copy: copy a SQLite ledger to ``NAME.before-REVISION`` before upgrading it, and refuse to upgrade a
+            PostgreSQL ledger.
+        data: the root's data directory, for the command that such a refusal names.
 
     Raises:
         LedgerUnavailable: the database can't be opened or written.
-        ConfigurationError: its schema revision is not supported by this version.
+        ConfigurationError: its schema revision is not supported by this version, or it needs a backup first.
     """
     if not isinstance(engine, SqliteEngine):
+        if keeps_copy and engine.dialect.name == "postgresql":
+            _refuse_pending_migrations(engine, data)
         return _migrate(engine, keeps_copy=keeps_copy)
     versions = _create_if_empty(engine)
     if not (versions.present and versions.missing):
@@ -122,6 +128,17 @@ def migrate(engine: LedgerEngine, *, keeps_copy: bool = True) -> Versions:
         return _migrate(upgrading, keeps_copy=keeps_copy)
     finally:
         upgrading.dispose()
+
+
+def _refuse_pending_migrations(engine: Engine, data: Path | None) -> None:
+    versions = migration_state(engine)
+    if versions.present and versions.missing:
+        backup = "swarm-backup" if data is None else f"{data.absolute()}-backup"
+        command = shlex.join(["swarm-root", "upgrade", backup, *list_location_options(engine.url, data)])
+        raise ConfigurationError(
+            f"the ledger at {name_of(engine.url)} needs a migration, which cannot be undone without a backup",
+            hint=f"nothing was changed; stop all roots, then back up and migrate it with:\n{command}",
+        )
 
 
 def _create_if_empty(engine: SqliteEngine) -> Versions:

@@ -307,7 +307,7 @@ def test_migration_charges_the_jobs_that_bypassed_an_allowance(database: str) ->
         for statement in UNDO_AFTER_0047:
             old.exec_driver_sql(statement)
         old.exec_driver_sql("UPDATE alembic_version SET version_num = '0044'")
-    migrate(engine)
+    migrate(engine, keeps_copy=False)
     engine.dispose()
 
     world = World(database, settings)

@@ -94,7 +94,7 @@ def test_migration_counts_existing_inputs_and_results(database):
     with engine.begin() as old:
         for statement in (*UNDO_AFTER_0049, "UPDATE alembic_version SET version_num = '0049'"):
             old.exec_driver_sql(statement)
-    migrate(engine)
+    migrate(engine, keeps_copy=False)
     engine.dispose()
 
     world = World(database)

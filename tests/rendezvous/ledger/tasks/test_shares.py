@@ -49,7 +49,7 @@ def test_migration_counts_the_running_calls(database):
     with engine.begin() as old:
         for statement in (*UNDO_AFTER_0050, "UPDATE alembic_version SET version_num = '0050'"):
             old.exec_driver_sql(statement)
-    migrate(engine)
+    migrate(engine, keeps_copy=False)
     engine.dispose()
 
     world = World(database)
