@@ -26,13 +26,13 @@ from rendezvous.api.http.envelope import STATUS_OF, data_response, error_respons
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Caller
 from rendezvous.api.resources import ApiServer
-from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Logins, is_https, is_same_origin
+from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Login, Logins, is_https, is_same_origin
 from rendezvous.dashboard.names import WorkerNames
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, Reply, page_url
 from rendezvous.dashboard.rendering import render, static_digest, static_file
 from rendezvous.dashboard.routes import PAGES
 from rendezvous.errors import refusal_of
-from rendezvous.ledger.models.admin_ops import UseLoginLink
+from rendezvous.ledger.models.admin_ops import EndLogin, UseLoginLink
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.wire import Response, check_storable
@@ -56,6 +56,7 @@ HEADERS: Final = {
     "Referrer-Policy": "same-origin",
     "Cache-Control": "no-store",
 }
+_LOGGED_OUT: Final = Refusal(RefusalCode.UNAUTHORIZED, "")
 
 
 class LoginLink(Response, frozen=True):
@@ -223,11 +224,34 @@ class Dashboard:
 
     async def _authenticate(self, request: web.Request) -> Caller | Refusal:
         """Identify the caller from the login cookie, and apply the rate limit for its key or IP address."""
-        key = self._logins.key_of(request.cookies.get(self._logins.cookie, ""))
-        caller = await self._get_operator(key) if key is not None else Refusal(RefusalCode.UNAUTHORIZED, "")
+        caller = await self._check_login(self._read_login(request))
         if isinstance(caller, Refusal):
             return self._server.charge_address(request) or caller
         return self._server.limiter.charge_key(caller.digest) or caller
+
+    def _read_login(self, request: web.Request) -> Login | None:
+        return self._logins.read(request.cookies.get(self._logins.cookie, ""))
+
+    async def _check_login(self, login: Login | None) -> Caller | Refusal:
+        if login is None:
+            return _LOGGED_OUT
+        try:
+            has_ended = await self._server.ledger.read(
+                lambda reader: reader.has_login_ended(login.id, era=login.era), brief=True
+            )
+        except SwarmError as exc:
+            return refusal_of(exc) or Refusal(RefusalCode.INTERNAL, str(exc))
+        return _LOGGED_OUT if has_ended else await self._get_operator(login.key)
+
+    async def _create_cookie(self, request: web.Request, form: Mapping[str, str]) -> tuple[Caller, str] | Refusal:
+        caller = await self._authenticate_form(request, form)
+        if isinstance(caller, Refusal):
+            return caller
+        try:
+            era = await self._server.ledger.read(lambda reader: reader.read_era(), brief=True)
+        except SwarmError as exc:
+            return refusal_of(exc) or self._internal_error(request)
+        return caller, self._logins.new(caller.digest, era=era)
 
     async def _get_operator(self, key: bytes) -> Caller | Refusal:
         try:
@@ -265,20 +289,21 @@ class Dashboard:
         if refusal is None and not is_same_origin(request, self._server.publisher.root_urls()):
             refusal = Refusal(RefusalCode.FORBIDDEN, "the login request came from another site; use this form instead")
         if refusal is None:
-            caller = await self._authenticate_form(request, form)
-            if not isinstance(caller, Refusal):
+            created = await self._create_cookie(request, form)
+            if not isinstance(created, Refusal):
+                caller, cookie = created
                 log.info("dashboard_login", operator=caller.owner, address=client_ip)
                 response = self._redirect(request, Redirect(quote(form.get("to", "").lstrip("/"), safe="/?&=%+:,.")))
                 response.set_cookie(
                     self._logins.cookie,
-                    self._logins.new(caller.digest),
+                    cookie,
                     max_age=int(LOGIN_TTL_S),
                     httponly=True,
                     samesite="Strict",
                     secure=is_https(request),
                 )
                 return response
-            refusal = caller
+            refusal = created
         return await self._login_page(request, refusal, to=form.get("to"))
 
     async def _authenticate_form(self, request: web.Request, form: Mapping[str, str]) -> Caller | Refusal:
@@ -311,10 +336,16 @@ class Dashboard:
         return data_response(LoginLink(url=url, for_s=LINK_TTL_S), request=request)
 
     async def log_out(self, request: web.Request) -> web.Response:
-        """Delete the login cookie."""
+        """End the login on every root, and delete its cookie."""
         response = self._redirect(request, Redirect(""))
-        if is_same_origin(request, self._server.publisher.root_urls()):
-            response.del_cookie(self._logins.cookie)
+        if not is_same_origin(request, self._server.publisher.root_urls()):
+            return response
+        if login := self._read_login(request):
+            try:
+                await self._server.ledger.call(EndLogin(id=login.id, expires_at=login.expires_at))
+            except SwarmError as exc:  # the browser keeps the cookie, so that its user can try again
+                return await self._login_page(request, refusal_of(exc) or self._internal_error(request))
+        response.del_cookie(self._logins.cookie)
         return response
 
 

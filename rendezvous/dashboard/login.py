@@ -1,8 +1,8 @@
-"""Stateless dashboard logins and CSRF protection.
+"""Dashboard logins and CSRF protection.
 
-The login cookie contains the hash of an API key and an expiry time. It is signed with a key derived from the swarm key,
-so every root can verify it. The API key is looked up on each request, so revoking it ends all of its logins. Requests
-that make changes need a CSRF token and must come from the same origin.
+The login cookie is signed with a key derived from the swarm key, so every root can verify it. Each request looks up its
+API key and its ID in the ledger, so a login ends when its key is revoked or its user logs out. Requests that make
+changes need a CSRF token and must come from the same origin.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ import hashlib
 import hmac
 import secrets
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 from urllib.parse import urlsplit
 
+import attrs
 from aiohttp import web
 
 from rendezvous.api.bootstrap import RootIdentity
@@ -26,6 +27,26 @@ _STAMP_BYTES: Final = 8
 #: Distinguishes links created in the same second. This length also avoids base64 padding, which terminals do not treat
 #: as part of a URL.
 _NONCE_BYTES: Final = 6
+_ERA_BYTES: Final = 8
+_ID_BYTES: Final = 16
+
+
+class _Signed(NamedTuple):
+    key: bytes
+    expires_at: float
+    nonce: bytes
+
+
+@attrs.frozen(kw_only=True)
+class Login:
+    """The contents of a login cookie."""
+
+    #: The hash of the API key.
+    key: bytes
+    id: str
+    #: The ledger's era. A restored ledger has forgotten who logged out, so it rejects the logins of earlier eras.
+    era: int
+    expires_at: float
 
 
 class Logins:
@@ -42,13 +63,19 @@ class Logins:
         #: The cookie name is specific to the swarm, because browsers share cookies between all ports of a host.
         self.cookie: Final = f"swarm_{charter.network_id}"
 
-    def new(self, key: bytes) -> str:
+    def new(self, key: bytes, *, era: int) -> str:
         """Create a login cookie for an API key hash."""
-        return self._sign(b"login", key, LOGIN_TTL_S)
+        return self._sign(
+            b"session", key, LOGIN_TTL_S, nonce=era.to_bytes(_ERA_BYTES, "big") + secrets.token_bytes(_ID_BYTES)
+        )
 
-    def key_of(self, cookie: str) -> bytes | None:
-        """Return the API key hash in a cookie, or None if the cookie is invalid or expired."""
-        return self._verify(b"login", cookie)
+    def read(self, cookie: str) -> Login | None:
+        """Return the login in a cookie, or None if the cookie is invalid or expired."""
+        signed = self._verify(b"session", cookie)
+        if signed is None:
+            return None
+        era = int.from_bytes(signed.nonce[:_ERA_BYTES], "big")
+        return Login(key=signed.key, id=signed.nonce[_ERA_BYTES:].hex(), era=era, expires_at=signed.expires_at)
 
     def token(self, key: bytes) -> str:
         """Return the CSRF token for an API key hash."""
@@ -60,13 +87,14 @@ class Logins:
 
     def key_of_link(self, secret: str) -> bytes | None:
         """Return the API key hash in a login link, or None if the link is invalid or expired."""
-        return self._verify(b"link", secret)
+        signed = self._verify(b"link", secret)
+        return None if signed is None else signed.key
 
-    def _sign(self, purpose: bytes, key: bytes, ttl_s: float, *, nonce: bytes = b"") -> str:
+    def _sign(self, purpose: bytes, key: bytes, ttl_s: float, *, nonce: bytes) -> str:
         body = key + int(self._clock() + ttl_s).to_bytes(_STAMP_BYTES, "big") + nonce
         return base64.urlsafe_b64encode(body + self._mac(purpose, body)).decode()
 
-    def _verify(self, purpose: bytes, signed: str) -> bytes | None:
+    def _verify(self, purpose: bytes, signed: str) -> _Signed | None:
         try:
             raw = base64.b64decode(signed, altchars=b"-_", validate=True)
         except ValueError:
@@ -75,7 +103,9 @@ class Logins:
         if not hmac.compare_digest(mac, self._mac(purpose, body)):
             return None
         expires_at = int.from_bytes(body[_DIGEST_BYTES : _DIGEST_BYTES + _STAMP_BYTES], "big")
-        return body[:_DIGEST_BYTES] if self._clock() < expires_at else None
+        if self._clock() >= expires_at:
+            return None
+        return _Signed(body[:_DIGEST_BYTES], expires_at, body[_DIGEST_BYTES + _STAMP_BYTES :])
 
     def _mac(self, purpose: bytes, body: bytes) -> bytes:
         return hmac.digest(self._mac_key, purpose + b"\0" + body, hashlib.sha256)

@@ -8,7 +8,7 @@ from typing import Final
 
 from rendezvous.ledger.code_senders import DenyCode, deny_code
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.admin_ops import Admit, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
+from rendezvous.ledger.models.admin_ops import Admit, EndLogin, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import KeepAcceptance, KeepSigningKey, RemoveWorker, SaveWorkerStatus
 from rendezvous.ledger.models.rows import WorkerRow
@@ -22,6 +22,8 @@ from swarm.wire import encode
 
 #: Stored in ``challenges`` in place of a worker's address for dashboard login links.
 LOGIN: Final = "dashboard"
+#: The same for logins that have ended. Their time is that of the cookie's expiry, so that they are kept until then.
+LOGOUT: Final = "logout"
 
 INSERT_KEY: Final = Sql("""
     INSERT INTO api_keys (digest, role, owner, instance, payout, created_at)
@@ -195,6 +197,10 @@ def admit(tx: Transaction, op: Admit) -> bool:
 def use_login_link(tx: Transaction, op: UseLoginLink) -> bool:
     """Mark a login link as used. Return False if it had already been used."""
     return bool(tx.db.run(USE_CHALLENGE, challenge=op.digest, address=LOGIN, now=tx.now))
+
+
+def end_login(tx: Transaction, op: EndLogin) -> None:
+    tx.db.run(USE_CHALLENGE, challenge=op.id, address=LOGOUT, now=op.expires_at)
 
 
 def _remove_workers(tx: Transaction, workers: Sequence[WorkerRow], *, who: str, detail: str) -> int:

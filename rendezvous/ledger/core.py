@@ -164,6 +164,7 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     trust.RevokeTrust: trust.revoke_trust,
     trust.ReleaseUntrusted: trust.release_untrusted,
     admin_ops.Admit: accounts.admit,
+    admin_ops.EndLogin: accounts.end_login,
     admin_ops.UseLoginLink: accounts.use_login_link,
     recovery.SubmitStatement: recovery.submit_statement,
     recovery.AdvanceRecovery: recovery.advance,

@@ -95,8 +95,7 @@ class LedgerReader(
 
     def term(self) -> int:
         """Return the term started by the last restore, or 0 if the ledger was never restored."""
-        row = self._database.row("SELECT value FROM counters WHERE name = :name", name=TERM)
-        return 0 if row is None else int(row.value)
+        return self._read_counter(TERM)
 
     def next_in_line(self, limit: int) -> list[TaskId]:
         """Return the next tasks to be granted: one per set of requirements, then the heads of rate-limited queues."""

@@ -833,7 +833,8 @@ trusted_invites = Table(
     Column("address", String),
 )
 
-#: Used enrolment challenges (valid once per address) and dashboard login links (valid once; ``accounts.LOGIN``).
+#: Used enrolment challenges (valid once per address), dashboard login links (valid once; ``accounts.LOGIN``) and logins
+#: that have ended (``accounts.LOGOUT``).
 challenges = Table(
     "challenges",
     metadata,

@@ -228,6 +228,13 @@ class Admit(Operation[bool], frozen=True, kw_only=True):
     why: str
 
 
+class EndLogin(Operation[None], frozen=True, kw_only=True):
+    """Record that a dashboard login has ended, until its cookie expires."""
+
+    id: str
+    expires_at: float
+
+
 class UseLoginLink(Operation[bool], frozen=True, kw_only=True):
     """Redeem a dashboard login link. Returns False if it was already used on any root."""
 

@@ -8,6 +8,8 @@ from typing import Any
 import attrs
 import orjson
 
+from rendezvous.ledger.accounts import LOGOUT
+from rendezvous.ledger.db.counters import ERA
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
@@ -99,6 +101,18 @@ class WorkerReader(Reader):
             ORDER BY role, api_keys.owner
         """
         return list(map(_key, self._database.rows(sql)))
+
+    def has_login_ended(self, login: str, *, era: int) -> bool:
+        """Return whether the user of a dashboard login has logged out, or a recovery has begun since it was created."""
+        sql = "SELECT 1 FROM challenges WHERE challenge = :login AND address = :logout"
+        return era != self.read_era() or self._database.row(sql, login=login, logout=LOGOUT) is not None
+
+    def read_era(self) -> int:
+        return self._read_counter(ERA)
+
+    def _read_counter(self, name: str) -> int:
+        row = self._database.row("SELECT value FROM counters WHERE name = :name", name=name)
+        return 0 if row is None else int(row.value)
 
     def trusted_invites(self) -> list[TrustedInvite]:
         """Return the invites that confer trust, in order of expiry."""

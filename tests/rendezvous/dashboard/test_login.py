@@ -60,6 +60,26 @@ async def test_operator_key_works_until_revoked(tmp_path: Path) -> None:
             assert "revoked by bob: left" in await response.text()
 
 
+async def get_status(stage: ApiHarness, cookies: dict[str, str]) -> int:
+    async with stage.http.get(stage.url + "/workers", cookies=cookies) as response:
+        return response.status
+
+
+async def test_logout_ends_copies_of_the_cookie_but_no_other_login(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as stage:
+        async with await log_in(stage, stage.operator.key) as other:
+            kept = {cookie.key: cookie.value for cookie in other.cookie_jar}
+        async with await log_in(stage, stage.operator.key) as browser:
+            copied = {cookie.key: cookie.value for cookie in browser.cookie_jar}
+            assert await get_status(stage, copied) == 200
+            await browser.post("/logout")
+        assert await get_status(stage, copied) == 401
+
+    async with running_api(tmp_path) as restarted:
+        assert await get_status(restarted, copied) == 401
+        assert await get_status(restarted, kept) == 200
+
+
 async def test_other_keys_are_rejected_with_reason(tmp_path: Path) -> None:
     async with running_api(tmp_path) as stage:
         alice = await stage.requester("alice")
@@ -78,7 +98,7 @@ async def test_requester_cannot_open_any_page(tmp_path: Path) -> None:
         key = (await stage.requester("alice")).key
         assert key is not None
         logins = Logins(stage.server.publisher.charter, clock=stage.server.wall)
-        headers = {"Authorization": f"Bearer {key}", "Cookie": f"{logins.cookie}={logins.new(digest_of(key))}"}
+        headers = {"Authorization": f"Bearer {key}", "Cookie": f"{logins.cookie}={logins.new(digest_of(key), era=0)}"}
         for route in PAGES:
             url = stage.url + re.sub(r"[{}]", "", route.path)
             async with stage.http.request(route.method, url, headers=headers) as response:
@@ -218,14 +238,16 @@ def logins(clock: Clock, seed: int = 1) -> Logins:
 
 def test_cookie_is_valid_on_every_root_for_a_week() -> None:
     clock, key = Clock(), bytes(range(32))
-    cookie = logins(clock).new(key)
+    cookie = logins(clock).new(key, era=7)
 
-    assert logins(clock).key_of(cookie) == key
-    assert logins(clock, seed=2).key_of(cookie) is None
-    assert logins(clock).key_of(cookie[:-4] + "AAA=") is None
-    assert logins(clock).key_of("") is None
+    login = logins(clock).read(cookie)
+    assert login is not None
+    assert (login.key, login.era) == (key, 7)
+    assert logins(clock, seed=2).read(cookie) is None
+    assert logins(clock).read(cookie[:-4] + "AAA=") is None
+    assert logins(clock).read("") is None
     clock.now += LOGIN_TTL_S
-    assert logins(clock).key_of(cookie) is None
+    assert logins(clock).read(cookie) is None
 
 
 async def test_dashboard_works_under_proxy_path_prefix(tmp_path: Path) -> None:
