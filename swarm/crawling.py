@@ -13,7 +13,7 @@ from swarm.api.results import describe_rendering
 from swarm.client import Client, Result
 from swarm.crawler.extract.fields import check_dependencies
 from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import MAX_TIME_S, build_submission
+from swarm.crawler.jobs.crawls import MAX_TIME_S, build_new_crawl, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.iterators import AsyncRows, CrawlState, Row, Rows
 from swarm.crawler.jobs.keywords import split_keywords
@@ -217,7 +217,7 @@ def _learn_and_build(job: JobDefinition, request: RequestOptions | None) -> Subm
         for warning in learned.warnings:
             _log.warning("%s", warning)
         job = learned.job
-    return build_submission(job, request)
+    return build_new_crawl(job, request)
 
 
 def _read_rows(client: Client, result: Result, *, has_fields: bool) -> Iterator[Row]:

@@ -317,6 +317,8 @@ class RefusalCode(enum.StrEnum):
     ALLOWANCE_EXCEEDED = "allowance_exceeded"
     #: The rewards exceed the job's remaining budget.
     BUDGET_EXCEEDED = "budget_exceeded"
+    #: A paid crawl has no budget, and its page limit is the default.
+    NO_SPENDING_LIMIT = "no_spending_limit"
 
     # Authentication and client checks
 

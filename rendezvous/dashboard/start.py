@@ -23,7 +23,13 @@ from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.pauses import check_paused, pauses_of
 from rendezvous.policy.rate_limit import check_host
-from swarm.crawler.jobs.crawls import build_rules, build_submission, format_command, normalize_start_urls, read_values
+from swarm.crawler.jobs.crawls import (
+    build_new_crawl,
+    build_rules,
+    format_command,
+    normalize_start_urls,
+    read_values,
+)
 from swarm.crawler.jobs.definition import JobDefinition, format_value
 from swarm.crawler.jobs.options import options_of
 from swarm.errors import MalformedInput
@@ -141,7 +147,7 @@ class CrawlForm:
 
     def submission(self) -> Submission:
         """Build the crawl submission."""
-        return build_submission(self.job())
+        return build_new_crawl(self.job())
 
     def preview_url(self) -> str:
         """Return the page to preview, and to learn from."""

@@ -82,6 +82,8 @@ class NewTask(Request, frozen=True):
 #: The value of ``CrawlRules.since`` that selects the latest complete crawl with the same start URLs.
 LAST: Final = "last"
 
+DEFAULT_MAX_PAGES: Final = 100_000
+
 #: The safeguards of a crawl that can be disabled.
 CrawlGuard = Literal["traps", "file-types", "parameters", "duplicates", "actions", "logout"]
 
@@ -96,7 +98,7 @@ class CrawlRules(Request, frozen=True):
     exclude: Annotated[tuple[Glob, ...], Meta(max_length=100)] = ()
     #: The maximum number of links between a start URL and a page.
     depth: Annotated[int, Meta(ge=0, le=1_000)] | None = None
-    max_pages: Annotated[int, Meta(ge=1, le=MAX_INT)] = 100_000
+    max_pages: Annotated[int, Meta(ge=1, le=MAX_INT)] = DEFAULT_MAX_PAGES
     #: The job ID of a previous crawl, or ``"last"``. Its pages are fetched again to detect changes.
     since: Annotated[str, Meta(pattern=r"^(?:last|[0-9a-f-]{36})$(?!\n)")] | None = None
     follow_nofollow: bool = False
@@ -153,6 +155,14 @@ class Submission(Request, frozen=True):
     acceptance: AcceptedBy | None = None
     #: Restricts a new job, including tasks added later, to the workers that the operator trusts.
     trusted_only: bool = False
+
+
+def lacks_spending_limit(submission: Submission) -> bool:
+    """Return whether a submission starts a paid crawl with neither a budget nor a page limit of its own."""
+    rules = submission.crawl
+    if rules is None or rules.max_pages != DEFAULT_MAX_PAGES or submission.budget_wei is not None:
+        return False
+    return any(int(task.reward_wei) for task in submission.tasks)
 
 
 class NewJob(Request, frozen=True):

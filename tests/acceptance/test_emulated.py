@@ -196,7 +196,7 @@ def test_three_platforms_share_a_paid_crawl(scene, network, windows, paying):
     wait_for_gossip(*workers)
 
     is_shared = True
-    job, rows = crawl(scene, root, site, "shared", "--reward", f"{REWARD}wei")
+    job, rows = crawl(scene, root, site, "shared", "--reward", f"{REWARD}wei", "--max-pages", "10000")
 
     assert rows == expected_rows == {f"{site.url}/{number}": f"Thé {number} 茶" for number in range(ITEMS)}
     content = read_content(root, job)

@@ -43,6 +43,7 @@ STATUS_OF: Final[Mapping[RefusalCode, int]] = {
     _C.DEDUPE_TTL_TOO_SHORT: 400,
     _C.STORAGE_LIMIT_EXCEEDED: 402,  # like an allowance; clients retry a 507
     _C.UNPAID_SWARM: 400,
+    _C.NO_SPENDING_LIMIT: 400,
     _C.ALLOWANCE_EXCEEDED: 402,
     _C.BUDGET_EXCEEDED: 402,
     _C.UNAUTHORIZED: 401,

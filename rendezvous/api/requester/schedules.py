@@ -27,6 +27,7 @@ from rendezvous.ledger.jobs.schedules import (
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.schedules import Timing, due_after
+from swarm.formatting.shell import quote
 from swarm.model import JobId, Refusal, RefusalCode, Role
 from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
@@ -219,6 +220,9 @@ async def start_run(
     submission = decode(run.submission, Submission)
     submission = msgspec.structs.replace(submission, job=run.job, name=submission.name or run.name)
     submit = await validate_submission(submission, owner=run.owner, paid=paid, ledger=ledger, review=review)
+    if isinstance(submit, Refusal) and submit.code is RefusalCode.NO_SPENDING_LIMIT:  # stored before 0.8.0
+        change = f"swarm schedule change {quote(run.name)} crawl … --budget AMOUNT"
+        submit = Refusal(submit.code, f"a paid crawl needs a budget or a page limit; repeat its options in: {change}")
     if by_hand is not None and not isinstance(submit, Refusal):
         submit = msgspec.structs.replace(submit, idempotency_key=by_hand, body_digest=run.name.encode())
     return await ledger.call(msgspec.structs.replace(op, submit=submit, by_hand=by_hand is not None, who=who, why=why))

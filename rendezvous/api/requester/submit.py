@@ -52,7 +52,7 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER, EXPOSURE_WARNING
-from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S
+from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S, lacks_spending_limit
 
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
@@ -182,6 +182,8 @@ async def validate_submission(
         prepared.append(result)
         if index % TASKS_PER_SLICE == TASKS_PER_SLICE - 1:
             await asyncio.sleep(0)
+    if lacks_spending_limit(submission):
+        return Refusal(RefusalCode.NO_SPENDING_LIMIT, "a paid crawl needs budget_wei, or a crawl.max_pages of its own")
     op = Submit(
         owner=owner,
         job=job,

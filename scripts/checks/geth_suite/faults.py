@@ -132,7 +132,7 @@ def check_short_wallet(swarm: PaidSwarm) -> None:
 def check_short_wallet_with_channels(swarm: PaidSwarm) -> None:
     """The wallet covers a crawl of 30 pages, but not the collateral that its page limit suggests."""
     swarm.start(*UNLIMITED_RATE)
-    crawl_shop(swarm.root, 30, "--reward", f"{LARGE_REWARD_WEI}wei", "--settle", "channel")
+    crawl_shop(swarm.root, 30, "--reward", f"{LARGE_REWARD_WEI}wei", "--settle", "channel", "--max-pages", "1000")
     swarm.pay_out()
     swarm.check_accounts(30 * LARGE_REWARD_WEI)
 

@@ -18,7 +18,7 @@ from swarm.cli.options.sources import is_file
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.results.fields import announce_held_rows
 from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import build_rules, build_submission
+from swarm.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
@@ -46,7 +46,7 @@ def run_crawl(definition: JobDefinition) -> int:
         apply_auto(definition, request)
         if definition.options.reward_wei:
             check_account(definition, client.account(), len(rules.start), max_pages=rules.max_pages)
-        return build_submission(definition, request)
+        return build_new_crawl(definition, request)
 
     with (
         open_swarm(select_local_settings(definition), render=bool(definition.render)) as client,

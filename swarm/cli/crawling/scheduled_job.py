@@ -14,8 +14,7 @@ from swarm.cli.crawling.submit_run import open_list
 from swarm.cli.local import refuse_local_settings
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
-from swarm.cli.options.payment import warn_of_missing_budget
-from swarm.crawler.jobs.crawls import build_rules, build_submission
+from swarm.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import list_job_options
@@ -38,9 +37,8 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     if job.command == "crawl":
         request = check_crawl(job)
         rules = build_rules(job)
-        warn_of_missing_budget(job, rules.max_pages)
         apply_auto(job, request)
-        yield build_submission(apply_examples(job, rules.start, request), request, default_name=schedule)
+        yield build_new_crawl(apply_examples(job, rules.start, request), request, default_name=schedule)
     else:
         with open_list(job) as (urls, request):
             yield build_submission(job, request, default_name=schedule, urls=urls)

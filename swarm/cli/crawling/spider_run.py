@@ -17,7 +17,7 @@ from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.output import failure_text
 from swarm.client import Client
 from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import build_submission
+from swarm.crawler.jobs.crawls import build_new_crawl, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.reports.decisions import exit_code
@@ -109,7 +109,7 @@ def run_spider(
         for note in start.notes:
             click.echo(f"note: {note}", err=True)
         resume = _SpiderResume(file, start.feeds, restart)
-        build = partial(build_submission, job, default_name=start.spider)
+        build = partial(build_new_crawl, job, default_name=start.spider)
         with open_run(client, build, resume=resume, warn=print_warning) as run:
             task_fields = {"requires": Requires(labels=job.options.labels), "reward_wei": str(job.options.reward_wei)}
             bridge = Bridge(client, run.job, connection, task_fields=task_fields, warn=print_warning)

@@ -29,8 +29,6 @@ def check_budget(job: JobDefinition, tasks: int) -> None:
 def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_pages: int | None = None) -> None:
     """Check that the swarm can pay for a job, and warn if gas exceeds its rewards. A crawl has ``max_pages``."""
     check_paid(account)
-    if max_pages is not None:
-        warn_of_missing_budget(job, max_pages)
     _check_allowance(job, account, tasks)
     options = job.options
     if not options.reward_wei:
@@ -47,13 +45,6 @@ def check_account(job: JobDefinition, account: AccountView, tasks: int, *, max_p
             max_tasks=max_pages,
         )
     warn_of_costs(paid_job, account)
-
-
-def warn_of_missing_budget(job: JobDefinition, max_pages: int) -> None:
-    """Warn of the most that a paid crawl can cost if it has no budget."""
-    if job.options.reward_wei and job.options.budget_wei is None:
-        cost = show_wei(max_pages * job.options.reward_wei)
-        print_warning(f"without --budget, this crawl may pay for {max_pages:,} pages, which would cost {cost}")
 
 
 def warn_of_costs(job: PaidJob, account: AccountView) -> None:

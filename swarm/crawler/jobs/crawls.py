@@ -34,12 +34,13 @@ from swarm.wire import (
     Submission,
     encode,
 )
-from swarm.wire.tasks import RETIRED_LABELS
+from swarm.wire.tasks import RETIRED_LABELS, lacks_spending_limit
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final = JobDefinition("crawl", (), {}).max_time
 #: A rendered page waits for a tab, and for the rate limit on each of its requests. A large file takes as long.
 RENDER_MAX_RUN_S: Final = 900.0
+_EXAMPLE_PAGES: Final = 1_000
 
 
 class UrlList(Protocol):
@@ -106,6 +107,26 @@ def build_submission(
         tasks = () if urls is None else cast("tuple[NewTask, ...]", _iter_tasks(job, urls))
         submission = Submission(tasks=tasks, name=default_name, request=request)
     return msgspec.structs.replace(options.apply_to(submission), on_drop=job.on_drop)
+
+
+def build_new_crawl(
+    job: JobDefinition, request: RequestOptions | None = None, *, default_name: str | None = None
+) -> Submission:
+    """Build the submission of a crawl or a spider that is not being resumed, or raise ``InvalidOption``.
+
+    The root also refuses a crawl without a spending limit, but it does not know the names of the user's options.
+    """
+    submission = build_submission(job, request, default_name=default_name)
+    reward_wei = job.options.reward_wei
+    budget, max_pages = job.spell(OPTIONS["budget"]), job.spell(OPTIONS["max_pages"])
+    hint = f"for example, set {budget} to {show_wei(_EXAMPLE_PAGES * reward_wei)} for {_EXAMPLE_PAGES:,} pages"
+    if lacks_spending_limit(submission):
+        raise InvalidOption(
+            "budget", f"a paid crawl needs {budget}, or a {max_pages} other than the default", hint=hint
+        )
+    if submission.crawl is None and reward_wei and submission.budget_wei is None:
+        raise InvalidOption("budget", f"a paid spider needs {budget}", hint=hint)
+    return submission
 
 
 def _iter_tasks(job: JobDefinition, urls: UrlList) -> Iterator[NewTask]:

@@ -202,6 +202,20 @@ async def test_failed_start_raises_alert_until_a_run_starts(single_root: tuple[L
     assert alerts.active == ()
 
 
+async def test_stored_paid_crawl_without_a_limit_raises_alert(single_root: tuple[Ledger, Scheduler, Clock]) -> None:
+    ledger, _, clock = single_root
+    alerts = Alerts(wall=clock)
+    page = NewTask(kind="crawl-page", urls=PAGE.urls, reward_wei="5")
+    await add(ledger, "shop", Submission(tasks=(page,), crawl=CrawlRules(start=PAGE.urls)))
+    clock.now += HOUR_S
+
+    await Scheduler(ledger, alerts, asyncio.Event(), paid=True).start_due()
+
+    (alert,) = alerts.active
+    assert "swarm schedule change shop crawl" in alert.message
+    assert ledger.reader.jobs().items == ()
+
+
 async def test_two_roots_start_each_run_once_if_one_is_interrupted(postgres_database: str) -> None:
     clock, count = Clock(), 150
     async with AsyncExitStack() as stack:

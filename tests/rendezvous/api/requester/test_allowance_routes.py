@@ -81,7 +81,7 @@ class Spender:
     async def crawl(self, *, over_poll: bool = True, **rules: Any) -> str:
         """Start a crawl, and complete its first page with ten links."""
         page = {"kind": "crawl-page", "urls": [SITE], "reward_wei": str(REWARD)}
-        submission = {"tasks": [page], "crawl": {"start": [SITE], **rules}, **self.options}
+        submission = {"tasks": [page], "crawl": {"start": [SITE], "max_pages": 1_000, **rules}, **self.options}
         job = (await self.alice.post("/v1/tasks", submission)).data["job"]
         body = encode(Outlinks(links=tuple(f"{SITE}{name}" for name in "abcdefghij")))
         await self.api.server.store.put_many([(raw_cid(body), body)])

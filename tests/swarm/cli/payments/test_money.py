@@ -138,7 +138,7 @@ def test_gas_estimate_matches_contract_measurements(tasks: int, measured: float)
     [
         (("--reward", "2gwei", "--budget", "1gwei"), "the rewards for 1 task total 2gwei, but the budget is 1gwei"),
         (("--reward", "0.7eth"), "your allowance has 0.6eth left"),
-        (("--reward", "0.7eth", "--max-pages", "10"), "may pay for 10 pages, which would cost 7eth"),
+        (("--reward", "1gwei"), "a paid crawl needs --budget, or a --max-pages other than the default"),
         (("--reward", "1gwei", "--budget", "1gwei", "--acceptance", "spot-check"), "1 task and 1 spot check total"),
         (("--budget", "1eth"), "--budget and --settle require --reward"),
     ],
