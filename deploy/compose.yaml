@@ -15,6 +15,7 @@ services:
       SWARM_ROOT_BIND: 0.0.0.0:8765
       SWARM_ROOT_PUBLIC_URL: ${PUBLIC_URL:-http://root:8765}   # must be reachable by all workers
       SWARM_ROOT_READY_FILE: /link/ready.json
+      SWARM_PLAIN_HTTP: ${PLAIN_HTTP:-on}   # traffic stays on this machine; set it to off if you change the ports
     env_file: [{path: root.env, required: false}]
     ports: ["127.0.0.1:8765:8765"]
     volumes: ["root:/data", "link:/link"]
@@ -25,12 +26,7 @@ services:
         - -c
         - |
           import httpx
-          with httpx.Client(verify=False, trust_env=False) as client:   # the certificate is not for this address
-              try:
-                  response = client.get("http://127.0.0.1:8765/readyz")
-              except httpx.TransportError:
-                  response = client.get("https://127.0.0.1:8765/readyz")
-          response.raise_for_status()
+          httpx.get("http://127.0.0.1:8765/readyz", trust_env=False).raise_for_status()
       interval: 10s
       start_period: 10m   # allows time for ledger migrations
       start_interval: 1s
@@ -45,6 +41,8 @@ services:
       - sh
       - -c
       - exec swarm-worker "$$(python -c 'import json; print(json.load(open("/link/ready.json"))["join_link"])')"
+    environment:
+      SWARM_PLAIN_HTTP: ${PLAIN_HTTP:-on}
     env_file: [{path: worker.env, required: false}]
     volumes: ["link:/link:ro"]
     depends_on: {root: {condition: service_healthy}}

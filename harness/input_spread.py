@@ -45,7 +45,7 @@ def measure(directory: Path, *, size_mb: int = 100, workers: int = 6, rate_mbit:
             scene.worker(root, *options, name=name, netns=machine, wait=False)
         until(lambda: _count_meshed(root, workers) == workers, "the workers to connect", within_s=START_TIMEOUT_S)
         # The requester is on the root's machine. It has a pool for each worker, so that each gets one call.
-        with server.entered(), Client(root.url, root.operator_key) as client, contextlib.ExitStack() as stack:
+        with server.entered(), Client(root.login_url, root.operator_key) as client, contextlib.ExitStack() as stack:
             pools = [stack.enter_context(Pool(client=client, labels=name)) for name in names]
             inputs = [pool.put(path) for pool in pools]
             sent_before, started_at = _count_sent_bytes(server), time.monotonic()

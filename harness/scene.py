@@ -45,6 +45,9 @@ AWAIT_WORKERS = RecoveryWaits(min_grace_s=0.0, max_grace_s=2 * TEST_TIMEOUT_S, m
 #: A grace period that ends when the first worker returns, for tests in which another stays away.
 AWAIT_NOBODY = RecoveryWaits(min_grace_s=0.0, max_grace_s=0.0, max_interval_s=0.5)
 
+#: The environment of a process that may use plain HTTP beyond loopback.
+PLAIN_HTTP = {"SWARM_PLAIN_HTTP": "on"}
+
 
 class WaitTimeout(AssertionError):
     """A condition was not met before the deadline."""
@@ -458,8 +461,11 @@ class Root:
         self.ready = until(self._read_ready, f"{self.name} to be ready", guard=[self.process])
         self.url: str = self.ready["door"]
         self.join_link: str = self.ready["join_link"]
+        is_self_certified = ".tls." in self.join_link
+        #: The URL for clients, with the key ID that verifies the root's own certificate.
+        self.login_url = f"{self.url}#{self.join_link.rpartition('.')[2]}" if is_self_certified else self.url
         self.operator_key = Path(self.ready["operator_key_file"]).read_text().strip()
-        self.api = RootApi(self.url, self.operator_key, netns=self.netns)
+        self.api = RootApi(self.url, self.operator_key, netns=self.netns, verify=not is_self_certified)
         self.scene.closing.callback(self.api.close)
 
     def _read_ready(self) -> dict[str, Any] | None:

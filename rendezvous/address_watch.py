@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from typing import Final
 
 import structlog
 from aiohttp import web
 
-from rendezvous.api.sockets import create_site
+from rendezvous.api.sockets import start_site
 from rendezvous.settings import RootSettings
+from swarm.errors import ConfigurationError
+from swarm.net.bind import Bind
 from swarm.net.interfaces import OwnAddresses, list_unique_local_addresses
 
 log = structlog.get_logger()
@@ -25,18 +28,24 @@ class AddressWatch:
     Args:
         settings: The root's settings.
         runner: The API server.
+        tls: The server's TLS context, or None for plain HTTP.
         announce: Called with the root's URLs whenever they change. The first is the one for join links.
     """
 
     def __init__(
-        self, settings: RootSettings, runner: web.AppRunner, announce: Callable[[tuple[str, ...]], None]
+        self,
+        settings: RootSettings,
+        runner: web.AppRunner,
+        tls: ssl.SSLContext | None,
+        announce: Callable[[tuple[str, ...]], None],
     ) -> None:
         self._settings = settings
         self._runner = runner
+        self._tls = tls
         self._announce = announce
         self._addresses = OwnAddresses(global_ipv6=settings.listens_on_global_ipv6)
         self._urls: tuple[str, ...] = (settings.url,)
-        self._sites: dict[str, web.BaseSite] = {}
+        self._sites: dict[str, web.BaseSite | None] = {}
 
     async def run(self) -> None:
         """Check the addresses periodically, until cancelled."""
@@ -56,13 +65,15 @@ class AddressWatch:
 
     async def _listen_on(self, hosts: set[str]) -> None:
         for host in self._sites.keys() - hosts:
-            await self._sites.pop(host).stop()
+            if (site := self._sites.pop(host)) is not None:
+                await site.stop()
         for host in hosts - self._sites.keys():
-            site = self._sites[host] = create_site(self._runner, host, self._settings.bind.port)
+            bind = Bind(host=host, port=self._settings.bind.port)
             try:
-                await site.start()
-            except OSError as exc:
-                log.warning("address_unusable", address=host, reason=exc.strerror)
+                self._sites[host] = await start_site(self._runner, bind, self._tls)
+            except ConfigurationError as exc:
+                self._sites[host] = None  # report it only once
+                log.warning("address_unusable", address=host, reason=str(exc.__cause__))
 
     def _set_urls(self, urls: tuple[str, ...]) -> None:
         if not urls or urls == self._urls:

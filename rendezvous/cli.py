@@ -41,6 +41,7 @@ from swarm.api.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.formatting.counts import number_of
 from swarm.model import Role
+from swarm.net.plain_http import to_https
 from swarm.process.command_line import EXIT_USAGE, Command
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
@@ -138,12 +139,11 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
 @cli.command(
     name="run",
     option_sections=OPTION_SECTIONS,
-    common_options="--share --tls --bind --public-url --name --data --ledger --max-disk --retention --host-rate "
+    common_options="--share --bind --public-url --name --data --ledger --max-disk --retention --host-rate "
     "--contact --allow-private",
     examples=[
         ("run a swarm on this machine only", "swarm-root run"),
         ("let invited machines on the local network join", "swarm-root run --share"),
-        ("also encrypt the traffic, without a domain or a certificate", "swarm-root run --share --tls"),
         (
             "run behind a reverse proxy on this machine",
             "swarm-root run --public-url https://root.example --trusted-proxy 127.0.0.1",
@@ -163,7 +163,8 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
 @click.option(
     "--share",
     is_flag=True,
-    help="Listen on all interfaces, and print a join link that works on the local network. Workers need an invite.",
+    help="Listen on all interfaces, and print a join link that works on the local network. Traffic is encrypted, and "
+    "workers need an invite.",
 )
 @options()
 def run_root(settings: RootSettings, share: bool = False) -> None:
@@ -330,7 +331,10 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
             saved = path.read_text(errors="replace")
             if key not in saved:
                 return f"the swarm command is logged in with another key; to use this root, run: {login}"
-            if f'"{url}"' not in saved and f'"{add_key_id(info.door, key_id)}"' not in saved:
+            urls = [url, add_key_id(info.door, key_id)]
+            if key_id is not None:
+                urls.append(add_key_id(to_https(info.local_url or info.door), key_id))
+            if not any(f'"{known}"' in saved for known in urls):
                 return f"the swarm command is logged in to this root at another URL; to update it, run: {login}"
         return None
     except OSError:  # the root does not need a writable home directory
@@ -384,11 +388,13 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     valid_s = duration_of(expires_in, "--expires-in")
     secret, op = new_trusted_invite(expires_in_s=valid_s) if trusted else new_invite(uses=uses, expires_in_s=valid_s)
     apply(settings, op)
+    root_url = split_key_id(root_url)[0]
+    is_self_certified = find_certificate_key(directory) is not None
     link = JoinLink(
-        url=split_key_id(root_url)[0],
+        url=to_https(root_url) if is_self_certified else root_url,
         invite=secret,
         key_id=peer_id_from_seed(directory.seed),
-        self_certified=find_certificate_key(directory) is not None,
+        self_certified=is_self_certified,
     )
     click.echo(format_join_link(link))
     if trusted:

@@ -31,10 +31,12 @@ from rendezvous.api.descriptors import WANTED_DESCRIPTORS
 from rendezvous.api.families.steps import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
+from rendezvous.api.http.tls_site import redirect_to_https
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
+from rendezvous.api.tls import create_tls_context
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
@@ -166,6 +168,9 @@ async def serve(
             await root.peer.ready()
         if beside is not None:
             await stack.enter_async_context(beside(root))
+        tls = create_tls_context(settings, root.directory)
+        if tls is not None:
+            root.app.middlewares.insert(0, redirect_to_https)
         runner = ApiRunner(
             root.app,
             access_log=None,
@@ -181,8 +186,8 @@ async def serve(
                 await stack.enter_async_context(
                     serve_metrics(root.server, settings.metrics_bind.host, settings.metrics_bind.port)
                 )
-            await listen(settings, runner, reserved_socket, directory=root.directory)
-            addresses = AddressWatch(settings, runner, partial(_announce_urls, root))
+            await listen(settings, runner, reserved_socket, tls)
+            addresses = AddressWatch(settings, runner, tls, partial(_announce_urls, root))
             await addresses.check()
             ready(await _ready_info(root))
             if settings.local:
@@ -588,7 +593,7 @@ def _mdns_advertisement(settings: RootSettings, charter: RootIdentity) -> Advert
         port=settings.bind.port,
         url=None if lacks_public_url or (settings.follows_address and settings.tls_cert is None) else settings.url,
         by_invite=charter.admission != "open",
-        tls=settings.tls,
+        tls=settings.is_self_certified,
     )
 
 

@@ -21,6 +21,7 @@ from rendezvous.policy.recovery import RecoveryWaits
 from swarm.errors import ConfigurationError
 from swarm.formatting.hours import Hours
 from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bind
+from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, allows_plain_http, secure_url, to_https
 from swarm.process.settings import (
     amount_wei,
     bytes_size,
@@ -148,8 +149,11 @@ class RootSettings:
     public_url: str | None = setting(
         "URL at which workers and requesters reach the root", default=None, parse=_root_url
     )
-    tls: bool = setting(
-        "serve HTTPS with a certificate that the swarm's key signs; needs no domain", default=False, parse=switch
+    tls: bool | None = setting(
+        "use the swarm's own certificate even on loopback, and let --share use global IPv6 addresses; "
+        "beyond loopback, that certificate is the default",
+        default=None,
+        parse=switch,
     )
     tls_cert: Path | None = setting("PEM file with the TLS certificate chain", default=None, parse=directory)
     tls_key: Path | None = setting("PEM file with the TLS private key", default=None, parse=directory)
@@ -464,9 +468,19 @@ class RootSettings:
         return self.admission or "invite"  # even on loopback, which a reverse proxy or tunnel may expose
 
     @property
+    def is_self_certified(self) -> bool:
+        """True if the root serves the certificate that the swarm's key signs."""
+        if self.tls:
+            return True
+        if self.tls_cert is not None or allows_plain_http():
+            return False
+        has_plain_link = self.public_url is not None and secure_url(self.public_url) != self.public_url
+        return has_plain_link or not self.bind.is_loopback
+
+    @property
     def uses_tls(self) -> bool:
         """True if the root itself serves HTTPS."""
-        return self.tls or self.tls_cert is not None
+        return self.is_self_certified or self.tls_cert is not None
 
     @property
     def local_urls(self) -> frozenset[str]:
@@ -476,19 +490,22 @@ class RootSettings:
             binds.append(attrs.evolve(self.bind, host="localhost"))
         if self.bind.host in {ALL_IPV6, "localhost"} or {ALL_IPV6, "::1"} & set(self.extra_hosts):
             binds += [attrs.evolve(self.bind, host=host) for host in ("127.0.0.1", "::1")]
-        urls = (self.url, *(bind.url(tls=self.uses_tls) for bind in binds))
+        urls = (self.url, *(bind.url(tls=tls) for bind in binds for tls in (False, self.uses_tls)))
         return frozenset(url for url in urls if is_this_machine(urlsplit(url).hostname or ""))
 
     @property
     def url(self) -> str:
         """The root's URL, as used in join links."""
-        return self.public_url or self.bind.url(tls=self.uses_tls)
+        url = self.public_url or self.bind.url(tls=self.uses_tls)
+        return to_https(url) if self.is_self_certified else url
 
     @property
     def local_url(self) -> str:
         """The URL for commands on the root's machine, which depends on neither a router nor a changing address."""
         if self.tls_cert is not None:  # the certificate is valid only for the public name
             return self.url
+        if self.bind.is_loopback or self.bind.is_wildcard:
+            return self.bind.url(tls=bool(self.tls))
         return self.bind.url(tls=self.uses_tls)
 
     @property
@@ -502,8 +519,8 @@ class RootSettings:
 
     @property
     def listens_on_global_ipv6(self) -> bool:
-        """True if the root listens on all IPv6 addresses. No NAT shields these, so ``--share`` requires TLS for it."""
-        return self.bind.host == ALL_IPV6 or (self.is_shared and self.uses_tls)
+        """True if the root listens on all IPv6 addresses. No NAT shields these, so ``--share`` alone omits them."""
+        return self.bind.host == ALL_IPV6 or (self.is_shared and bool(self.tls or self.tls_cert))
 
     @property
     def shares_unique_local_ipv6(self) -> bool:
@@ -550,8 +567,12 @@ class RootSettings:
             raise ConfigurationError(
                 "--tls cannot be used with --tls-cert or --tls-key", hint="omit --tls to serve your own certificate"
             )
-        if self.tls and urlsplit(self.url).scheme != "https":
-            raise ConfigurationError("with --tls, --public-url must start with https://", hint="change its scheme")
+        if self.is_self_certified and not self.tls and (self.tls is False or self.trusted_proxy):
+            option = "--trusted-proxy" if self.trusted_proxy else "--tls off"
+            raise ConfigurationError(
+                f"{option} needs plain HTTP, which is off beyond loopback",
+                hint=f"if you trust the network, first run: export {PLAIN_HTTP_VARIABLE}=on",
+            )
         if (self.tls_cert is None) != (self.tls_key is None):
             raise ConfigurationError("--tls-cert and --tls-key must be used together", hint="set both or neither")
 

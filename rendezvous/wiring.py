@@ -137,7 +137,7 @@ def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool
         admission=settings.effective_admission,
         root_urls=(settings.url,),
         local_urls=settings.local_urls,
-        self_certified=settings.tls,
+        self_certified=settings.is_self_certified,
         allowed=frozenset(settings.allow),
         signature_agent=settings.signature_agent,
         signature_agent_form=settings.signature_agent_form,

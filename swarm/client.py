@@ -76,7 +76,7 @@ class Client(ScheduleCalls, OpenJobCalls):
     cluster, requests move to another root that the swarm's signed settings list, but never from HTTPS to HTTP.
 
     Args:
-        url: The root's URL, such as ``https://root.example``. If the root runs with ``--tls``, append ``#KEYID``.
+        url: The root's URL, such as ``https://root.example``. If the root has its own certificate, add ``#KEYID``.
         key: The API key of a requester or operator.
         timeout_s: The seconds that a request may go without progress. Large uploads get more.
         patience_s: The number of seconds to keep retrying while the root is busy or down, and five times as long

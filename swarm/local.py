@@ -23,6 +23,7 @@ import attrs
 import orjson
 
 from swarm import __version__
+from swarm.api.address import is_https
 from swarm.client import Client, Receipt
 from swarm.content.calls import LOCAL_KIND
 from swarm.content.manifest import RENDER_LABEL
@@ -30,6 +31,7 @@ from swarm.errors import ApiError, SwarmError
 from swarm.fork_server import ForkedWorker, ensure_address, start_fork_server
 from swarm.formatting.sizes import format_bytes
 from swarm.model import JobId
+from swarm.net.plain_http import to_https
 from swarm.net.proxy import list_proxy_variables
 from swarm.process.browser import find_browser
 from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
@@ -431,10 +433,16 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
             client.pause_others()
         for worker in workers:
             with suppress(BrokenPipeError), cast(IO[bytes], worker.stdin) as stdin:  # the worker may have exited
-                stdin.write(f"{info['join_link'].replace(info['door'], info['local_url'], 1)}\n".encode())
+                stdin.write(f"{_format_local_link(info)}\n".encode())
         _wait_for_workers(client, addresses, renders=settings.render)
         cleanup.pop_all()
     return client
+
+
+def _format_local_link(info: Mapping[str, str]) -> str:
+    """Return the join link at the root's loopback address. The link of a shared root requires HTTPS."""
+    url = to_https(info["local_url"]) if is_https(info["door"]) else info["local_url"]
+    return info["join_link"].replace(info["door"], url, 1)
 
 
 def _check_release(directory: Path) -> None:

@@ -28,12 +28,12 @@ class Capture:
         self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
         self._socket.setblocking(False)
 
-    def read_streams(self, *, without: str) -> list[bytes]:
+    def read_streams(self, *, without: str | None = None) -> list[bytes]:
         """Reassemble each direction of each TCP connection, except the connections of one address."""
         streams: dict[bytes, dict[int, bytes]] = defaultdict(dict)
         for packet in self._read_packets():
             addresses = (packet[12:16], packet[16:20])
-            if packet[9] != socket.IPPROTO_TCP or socket.inet_aton(without) in addresses:
+            if packet[9] != socket.IPPROTO_TCP or without in map(socket.inet_ntoa, addresses):
                 continue
             segment = packet[4 * (packet[0] & 0x0F) :]
             if payload := segment[4 * (segment[12] >> 4) :]:

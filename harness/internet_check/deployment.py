@@ -68,6 +68,8 @@ class Deployment:
         self.internet = internet
         self.directory = scene.directory
         self.workers: list[Worker] = []
+        #: Environment variables for every process.
+        self.env: dict[str, str] = {}
         self._limit_s = limit_s
         self._report = report
         self._deadline: float | None = None
@@ -99,7 +101,7 @@ class Deployment:
         home = self.get_home(host)
         home.mkdir(exist_ok=True)
         paths = {"HOME": home, "XDG_DATA_HOME": home, "SWARM_PROFILE": home / "profile.json"}
-        variables = {key: str(path) for key, path in paths.items()} | dict(env or {})
+        variables = {key: str(path) for key, path in paths.items()} | self.env | dict(env or {})
         name = f"{len(self.scene.running):02}-{name or Path(str(argv[0])).name}"
         return self.scene.start(name, [*map(str, argv)], netns=host, env=variables)
 
@@ -127,14 +129,15 @@ class Deployment:
 
     # The root
 
-    def start_root(self, host: Host, *options: str) -> None:
+    def start_root(self, host: Host, *options: str, env: Mapping[str, str] | None = None) -> None:
         """Start or restart the root, and read the join link that it prints."""
         self.root_host = host
-        self.root = self.start(host, "swarm-root", "run", "--host-rate", "0", *ALLOW_SITES, *options, name="root")
+        self.root = self.start(
+            host, "swarm-root", "run", "--host-rate", "0", *ALLOW_SITES, *options, name="root", env=env
+        )
         self.link = self.wait_for(self._read_link, "the root to print a join link")
-        url = f"{'https' if '--tls' in options else 'http'}://127.0.0.1:{API_PORT}"
         key = (self.root_data / "operator.key").read_text().strip()
-        self.api = RootApi(url, key, netns=host, verify=False)
+        self.api = RootApi(f"http://127.0.0.1:{API_PORT}", key, netns=host)
         self.scene.closing.callback(self.api.close)
 
     def _read_link(self) -> str | None:

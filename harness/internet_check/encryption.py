@@ -9,30 +9,31 @@ from contextlib import closing
 from pathlib import Path
 
 from harness.internet_check.capture import Capture
-from harness.internet_check.deployment import API_PORT, TLS, Deployment, Worker
+from harness.internet_check.deployment import API_PORT, Deployment, Worker
 from harness.internet_check.networks import start_behind_nat, start_homes_and_carrier
 from harness.network.internet import Host
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import RootApi
+from harness.scene import PLAIN_HTTP, RootApi
 from harness.services.nginx import nginx_command
 from swarm.protocol.root_certificate import issue_certificate
 
 
 def check_capture(swarm: Deployment) -> None:
-    """A packet capture of a root with --tls, its workers and a requester."""
-    visible = _capture_job(swarm, *TLS)
+    """A packet capture of a shared root, its workers and a requester."""
+    visible = _capture_job(swarm)
     with swarm.goal(f"the capture shows none of these: {', '.join(visible)}"):
         assert not any(visible.values()), visible
 
 
 def check_capture_control(swarm: Deployment) -> None:
-    """The same capture without --tls, which proves that it would show the secrets."""
+    """The same capture with plain HTTP, which proves that it would show the secrets."""
+    swarm.env |= PLAIN_HTTP
     visible = _capture_job(swarm)
     with swarm.goal(f"the capture shows all of these: {', '.join(visible)}"):
         assert all(visible.values()), visible
 
 
-def _capture_job(swarm: Deployment, *options: str) -> dict[str, bool]:
+def _capture_job(swarm: Deployment) -> dict[str, bool]:
     """Have each worker fetch a page. Return which secrets are visible in all traffic but the site's."""
     path = secrets.token_hex(16)
     text = secrets.token_hex(16)
@@ -42,7 +43,7 @@ def _capture_job(swarm: Deployment, *options: str) -> dict[str, bool]:
     (pages / f"{path}.html").write_text(f"<h1>{text}</h1>")
     swarm.serve(site, 80, sys.executable, "-m", "http.server", "-b", site.ipv4, "-d", pages, 80, name="site")
     capture = Capture(swarm.internet)
-    swarm.start_root(swarm.internet.add_host("server"), "--share", *options)
+    swarm.start_root(swarm.internet.add_host("server"), "--share")
     requester, key_file = _log_in(swarm)
     with swarm.goal("each worker fetched a page, and the requester read it"):
         alice, _, _ = start_homes_and_carrier(swarm)
@@ -81,7 +82,7 @@ def check_wrong_key(swarm: Deployment) -> None:
     other = router.add_host("other")
     router.forward(API_PORT, desktop)
     url = f"https://{router.wan.ipv4}:{API_PORT}"
-    options = ("--share", *TLS, "--public-url", url)
+    options = ("--share", "--public-url", url)
     swarm.start_root(desktop, *options)
     link = swarm.link
     requester, key_file = _log_in(swarm)

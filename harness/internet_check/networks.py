@@ -57,7 +57,7 @@ def check_forwarded_port(swarm: Deployment) -> None:
     router = swarm.internet.add_router("router")
     desktop = router.add_host("desktop")
     router.forward(API_PORT, desktop)
-    swarm.start_root(desktop, "--share", *TLS, "--public-url", f"https://{router.wan.ipv4}:{API_PORT}")
+    swarm.start_root(desktop, "--share", "--public-url", f"https://{router.wan.ipv4}:{API_PORT}")
     assert ".tls." in swarm.link
     assert ".tls." in swarm.run(desktop, "swarm-root", "invite")
     with swarm.goal("every worker has the root as a peer, and received gossip"):
@@ -86,13 +86,13 @@ def check_lan_address(swarm: Deployment) -> None:
         swarm.wait_for_gossip()
     swarm.run(desktop, "swarm", "ls")
     link = swarm.run(desktop, "swarm-root", "invite")
-    assert link.startswith(f"http://{desktop.ipv4}:"), f"a new invite has the old address: {link}"
+    assert link.startswith(f"https://{desktop.ipv4}:"), f"a new invite has the old address: {link}"
 
 
 def check_root_moves(swarm: Deployment) -> None:
     """A public root that moves, with one public worker and two behind NAT."""
     server = swarm.internet.add_host("server")
-    swarm.start_root(server, "--share", *TLS)
+    swarm.start_root(server, "--share")
     reachable = swarm.start_worker("dave", swarm.internet.add_host("dave"))
     alice = start_behind_nat(swarm, "alice")
     carol = start_behind_nat(swarm, "carol", carrier=True)
@@ -106,7 +106,7 @@ def check_root_moves(swarm: Deployment) -> None:
     with swarm.goal("every worker found the root after a restart at a third address, and received gossip"):
         swarm.root.stop()
         server.change_address()
-        swarm.start_root(server, "--share", *TLS)
+        swarm.start_root(server, "--share")
         swarm.wait_for_gossip()
 
 
@@ -135,7 +135,7 @@ def check_paid_crawl(swarm: Deployment) -> None:
     site = swarm.start_site()
     with server.entered(), running_hardhat() as hardhat, paying_on(hardhat, swarm.directory) as paid:
         funds_wei = paid.ether(paid.chain.signer.address)
-        swarm.start_root(server, "--share", *TLS, *paid.options, "--p2p", "on")
+        swarm.start_root(server, "--share", *paid.options, "--p2p", "on")
         requester = swarm.internet.add_router("router").add_host("requester")
         key_file = swarm.add_requester("--allowance", "1eth")
         swarm.run(requester, "swarm", "login", swarm.login_url, "--key-file", key_file)

@@ -126,7 +126,7 @@ class CodeLab:
 
     def start_program(self, interface: str, requester: str, file: str, *arguments: object, **variables: str) -> Program:
         """Start a file of ``programs``, whose ``open_executor`` then uses the given interface."""
-        env = {"SWARM_URL": self.root.url, "SWARM_KEY": self.get_key(requester), "LAB_INTERFACE": interface}
+        env = {"SWARM_URL": self.root.login_url, "SWARM_KEY": self.get_key(requester), "LAB_INTERFACE": interface}
         env |= {"HOME": str(self.scene.directory / f"home-{requester}"), "PIP_CONFIG_FILE": os.devnull}
         env |= {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin", **self.index.environment, **variables}
         python = [sys.executable] if interface == POOL else [*command("swarm"), "python", "--no-local"]

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Literal
 
-from harness.internet_check.deployment import API_PORT, TLS, Deployment, Worker
+from harness.internet_check.deployment import API_PORT, Deployment, Worker
 from harness.network.internet import UPLINK, Host, Network, new_internet
 from harness.network.netns import Namespace, new_namespace
 from harness.scene import PROJECT, Scene
@@ -113,7 +113,7 @@ def check_slow_requester(scene: Scene) -> dict[str, float]:
     """Check that a requester with 500 kbit/s in each direction can upload 5 MB, and receive it as a result."""
     swarm = deploy(scene)
     server, alice, laptop = add_routed_hosts(swarm, "server", "alice", "laptop")
-    swarm.start_root(server, "--share", *TLS)
+    swarm.start_root(server, "--share")
     start_worker(swarm, "alice", alice)
     limit_rate(laptop, UPLINK, "500kbit")
     limit_rate(laptop.network.gateway, "laptop", "500kbit")

@@ -60,7 +60,7 @@ def open_network(scene: Scene) -> Iterator[Network]:
 
 @contextmanager
 def open_pool(root: Root, **options: Any) -> Iterator[swarm.Pool]:
-    with Client(root.url, root.operator_key, patience_s=math.inf) as client:
+    with Client(root.login_url, root.operator_key, patience_s=math.inf) as client:
         pool = swarm.Pool(client=client, **options)
         try:
             yield pool

@@ -21,7 +21,7 @@ import psutil
 import uv
 
 from harness.cpu_time import read_cpu_time
-from harness.internet_check.deployment import TLS, Worker
+from harness.internet_check.deployment import Worker
 from harness.lab_suite.commands import OWNER, build_user_prefix, run
 from harness.lab_suite.networks import PROGRAM_TIMEOUT_S, deploy
 from harness.network.internet import Host
@@ -85,7 +85,7 @@ class ScikitLearnLab:
 
         self.swarm = deploy(scene)
         self.router = self.swarm.internet.add_router("lab")
-        self.swarm.start_root(self.router.add_host("server"), "--share", *TLS)
+        self.swarm.start_root(self.router.add_host("server"), "--share")
         self.key = self.swarm.add_requester("--allow-code").read_text().strip()
         self.laptop = self.router.add_host("laptop")
 

@@ -37,7 +37,7 @@ Call = Future[list[float]]
 def open_pool(root: Root, requester: str, **options: Any) -> Iterator[swarm.Pool]:
     """Yield a new requester's pool. Its remaining calls are cancelled at the end."""
     key = run("swarm-root", "keys", "add", "requester", requester, "--data", str(root.data)).stdout.strip()
-    with Client(root.url, key) as client:
+    with Client(root.login_url, key) as client:
         pool = swarm.Pool(client=client, **options)
         try:
             yield pool
@@ -144,7 +144,7 @@ def run_long_calls(lab: CodeLab, interface: str, *, long_s: float = 10.0, long_c
     spans = bob.finish(long_calls * long_s + TEST_TIMEOUT_S)
     assert alice.process.alive, "Alice has run out of calls"
     alice.process.kill()
-    with Client(lab.root.url, lab.get_key("alice")) as client:
+    with Client(lab.root.login_url, lab.get_key("alice")) as client:
         for job in client.jobs():
             lab.scene.swarm("cancel", job.id)
     most = max(sum(other["start"] <= span["start"] < other["end"] for other in spans) for span in spans)

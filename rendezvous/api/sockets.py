@@ -14,19 +14,14 @@ from urllib.parse import urlsplit
 
 import attrs
 import idna
-import structlog
 from aiohttp import web
 
-from rendezvous.api.tls import create_tls_context
-from rendezvous.directory import RootDirectory
+from rendezvous.api.http.tls_site import TlsSite
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
-from swarm.net.certificates import describe_exposure
 from swarm.net.interfaces import get_host_scope, is_assigned, list_unique_local_addresses
 from swarm.urls.canonical import is_this_machine
-
-log = structlog.get_logger()
 
 #: Connections that wait to be accepted. A whole fleet reconnects at once after a restart.
 BACKLOG: Final = 1_024
@@ -34,7 +29,7 @@ _IPV6_LOOPBACK: Final = ipaddress.IPv6Address("::1")
 
 
 def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | None]:
-    """Check that the API address can be bound before the peer starts, and warn if it is exposed without TLS.
+    """Check that the API address can be bound before the peer starts.
 
     For port 0, a free port is reserved here so that every advertised URL has the real port.
 
@@ -46,8 +41,6 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
         ConfigurationError: The address cannot be bound.
     """
     bind = settings.bind
-    if not bind.is_loopback and not settings.uses_tls:
-        _warn_without_tls(settings)
     with contextlib.ExitStack() as stack:
         probe = stack.enter_context(_bind_socket(bind))
         settings = attrs.evolve(settings, bind=attrs.evolve(bind, port=probe.getsockname()[1]))
@@ -56,13 +49,6 @@ def claim_bind(settings: RootSettings) -> tuple[RootSettings, socket.socket | No
             return settings, None
         stack.pop_all()
         return settings, probe
-
-
-def _warn_without_tls(settings: RootSettings) -> None:
-    todo = "outside a trusted network, add --tls or use a TLS proxy"
-    if exposure := describe_exposure(settings.url):
-        todo = f"{exposure}; add --tls to encrypt them"
-    log.warning("door_without_tls", bind=str(settings.bind), todo=todo)
 
 
 def _claim_extra_hosts(settings: RootSettings) -> tuple[str, ...]:
@@ -108,38 +94,38 @@ def _bind_socket(bind: Bind) -> socket.socket:
 
 
 async def listen(
-    settings: RootSettings,
-    runner: web.AppRunner,
-    reserved_socket: socket.socket | None,
-    *,
-    directory: RootDirectory | None = None,
-) -> web.BaseSite:
+    settings: RootSettings, runner: web.AppRunner, reserved_socket: socket.socket | None, tls: ssl.SSLContext | None
+) -> None:
     """Start listening, on the socket from ``claim_bind`` if there is one.
 
-    Returns:
-        The site of ``settings.bind``. Those of the extra hosts are in ``runner.sites``.
+    Raises:
+        ConfigurationError: The address cannot be bound.
+    """
+    for host in (settings.bind.host, *settings.extra_hosts):
+        bind = attrs.evolve(settings.bind, host=host)
+        await start_site(runner, bind, tls, reserved_socket if bind == settings.bind else None)
+
+
+async def start_site(
+    runner: web.AppRunner, bind: Bind, tls: ssl.SSLContext | None, reserved_socket: socket.socket | None = None
+) -> web.BaseSite:
+    """Listen on one address.
 
     Raises:
-        ConfigurationError: The address cannot be bound, or the certificate cannot be loaded.
+        ConfigurationError: The address cannot be bound.
     """
-    bind = settings.bind
-    tls = create_tls_context(settings, directory)
     site: web.BaseSite
-    if reserved_socket is not None:
-        site = web.SockSite(runner, reserved_socket, ssl_context=tls, backlog=BACKLOG)
+    if tls is not None:
+        site = TlsSite(runner, reserved_socket or _bind_socket(bind), tls, backlog=BACKLOG)
+    elif reserved_socket is not None:
+        site = web.SockSite(runner, reserved_socket, backlog=BACKLOG)
     else:
-        site = create_site(runner, bind.host, bind.port, tls)
-    sites = {bind.host: site} | {host: create_site(runner, host, bind.port, tls) for host in settings.extra_hosts}
-    for host, new_site in sites.items():
-        try:
-            await new_site.start()
-        except OSError as exc:
-            raise _cannot_listen(attrs.evolve(bind, host=host), exc) from exc
+        site = web.TCPSite(runner, bind.host, bind.port, reuse_address=True, backlog=BACKLOG)
+    try:
+        await site.start()
+    except OSError as exc:
+        raise _cannot_listen(bind, exc) from exc
     return site
-
-
-def create_site(runner: web.AppRunner, host: str, port: int, tls: ssl.SSLContext | None = None) -> web.TCPSite:
-    return web.TCPSite(runner, host, port, ssl_context=tls, reuse_address=True, backlog=BACKLOG)
 
 
 def _cannot_listen(bind: Bind, exc: OSError) -> ConfigurationError:

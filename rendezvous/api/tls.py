@@ -5,7 +5,7 @@ from __future__ import annotations
 import secrets
 import ssl
 from pathlib import Path
-from typing import Any, Self
+from typing import Any, Final, Self
 
 import structlog
 
@@ -16,6 +16,9 @@ from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.protocol.identity import write_private
 
 log = structlog.get_logger()
+
+#: These give every TLS 1.2 client the download certificate, which has the RSA key. TLS 1.3 prefers the other one.
+_TLS_1_2_CIPHERS: Final = "ECDHE+aRSA+AESGCM:ECDHE+aRSA+CHACHA20"
 
 
 class _RenewingContext(ssl.SSLContext):
@@ -69,18 +72,15 @@ def _load_context(cert: Path, key: Path | None, *, password: bytes | None = None
     return context
 
 
-def create_tls_context(settings: RootSettings, directory: RootDirectory | None) -> ssl.SSLContext | None:
+def create_tls_context(settings: RootSettings, directory: RootDirectory) -> ssl.SSLContext | None:
     """Return the server's TLS context, or None for plain HTTP.
 
     Raises:
         ConfigurationError: The certificate cannot be loaded.
     """
-    if settings.tls:
-        if directory is None:
-            raise ConfigurationError("--tls needs the root's data directory")
+    if settings.is_self_certified:
         return _create_own_context(directory)
-    if directory is not None:
-        (directory.path / ROOT_CERTIFICATE_FILE).unlink(missing_ok=True)
+    (directory.path / ROOT_CERTIFICATE_FILE).unlink(missing_ok=True)
     cert = settings.tls_cert
     if cert is None or settings.tls_key is None:
         return None
@@ -91,7 +91,7 @@ def create_tls_context(settings: RootSettings, directory: RootDirectory | None) 
 
 
 def find_certificate_key(directory: RootDirectory) -> str | None:
-    """Return the key ID that clients must add to the root's URL, or None unless it last ran with ``--tls``."""
+    """Return the key ID that clients must add to the root's URL, or None unless it last had its own certificate."""
     if not (directory.path / ROOT_CERTIFICATE_FILE).exists():
         return None
     from swarm.protocol.signing import peer_id_from_seed  # slow to import
@@ -100,13 +100,17 @@ def find_certificate_key(directory: RootDirectory) -> str | None:
 
 
 def _create_own_context(directory: RootDirectory) -> ssl.SSLContext:
-    from swarm.protocol.root_certificate import issue_certificate  # slow to import
+    from swarm.protocol.root_certificate import issue_certificate, issue_download_certificate  # slow to import
 
     # ``ssl`` loads keys only from files. The password is never saved, so a copy of the file reveals nothing.
     password = secrets.token_hex().encode()
     path = directory.path / ROOT_CERTIFICATE_FILE
     try:
+        write_private(path, issue_download_certificate(password=password))
+        context = _load_context(path, None, password=password)
         write_private(path, issue_certificate(directory.seed, password=password))
-        return _load_context(path, None, password=password)
+        context.load_cert_chain(path, None, password)  # a context holds one certificate for each type of key
     except OSError as exc:
         raise ConfigurationError(f"cannot save the certificate {path}: {exc}", hint="free some disk space") from exc
+    context.set_ciphers(_TLS_1_2_CIPHERS)
+    return context

@@ -30,7 +30,6 @@ SENTENCES: Final[Sentences] = {
     "alert_began": "{message}",
     "alert_ended": "The alert {code} has ended.",
     "chain_alert": "{message}",
-    "door_without_tls": "Connections to {bind} are not encrypted.",
     "file_descriptors_low": "The root is near its limit of {limit} open files, so further workers must wait.",
     "intake_waits": "The queue {queue} cannot be read: {reason}",
     "intake_recovered": "The queue {queue} is being read again.",
@@ -62,14 +61,10 @@ class RootDisplay:
         self._screen = screen
         self._clock = clock
         self._online: dict[WorkerRef, Worker] = {}
-        self._link_warning: str | None = None
 
     def describe(self, event: Mapping[str, Any]) -> str | None:
-        """Describe a log event. The warning about TLS is kept until the link that it concerns has been shown."""
-        sentence = describe_event(event, SENTENCES)
-        if event["event"] == "door_without_tls":
-            sentence, self._link_warning = None, sentence
-        return sentence
+        """Describe a log event."""
+        return describe_event(event, SENTENCES)
 
     def show_ready(
         self, info: Ready, *, link_hint: str | None, login_note: str | None, install_lines: Sequence[str] = ()
@@ -91,8 +86,6 @@ class RootDisplay:
             say(f"{line}\n", wrap=False)
         if link_hint is not None:
             say(f"This link works only on this machine; {link_hint}.")
-        if self._link_warning is not None:
-            say(self._link_warning)
 
     def show_stopping(self) -> None:
         self._screen.show_status("")

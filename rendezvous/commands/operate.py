@@ -26,6 +26,7 @@ from swarm.api.references import match_job, match_task
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError
 from swarm.formatting.durations import age
 from swarm.formatting.ids import shorten_address
+from swarm.net.plain_http import to_https
 from swarm.process.command_line import Command
 from swarm.urls.canonical import is_this_machine
 
@@ -411,14 +412,20 @@ def dashboard(api: ApiHttp) -> None:
     print_text(f"this link works once and expires in {response['for_s'] / 60:.0f} minutes", err=True)
     if link != response["url"] and not is_this_machine(urlsplit(response["url"]).hostname or ""):
         click.echo(f"from another machine, open: {response['url']}", err=True)
-    if api.key_id is not None:
-        print_text("the browser will warn about the certificate; continue only if its SHA-256 fingerprint is", err=True)
-        click.echo(_fetch_fingerprint(api), err=True)
+    if fingerprint := _fetch_fingerprint(api):
+        print_text("if the browser warns, check that the certificate's SHA-256 fingerprint is", err=True)
+        click.echo(fingerprint, err=True)
 
 
-def _fetch_fingerprint(api: ApiHttp) -> str:
-    """Return the SHA-256 digest of the certificate that the client has verified."""
-    with api.stream("GET", "/settings") as response:
+def _fetch_fingerprint(api: ApiHttp) -> str | None:
+    """Return the SHA-256 digest of the root's own certificate, or None if it has none."""
+    from swarm.api.http import ApiHttp
+    from swarm.protocol.signing import verify_settings  # slow to import
+
+    settings, key_id = verify_settings(api.send("GET", "/settings"), key_id=api.key_id)
+    if not settings.swarm.self_certified:
+        return None
+    with ApiHttp(add_key_id(to_https(api.url), key_id), None) as https, https.stream("GET", "/settings") as response:
         certificate = response.extensions["network_stream"].get_extra_info("ssl_object").getpeercert(True)
     return hashlib.sha256(certificate).hexdigest()
 

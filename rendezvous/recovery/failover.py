@@ -20,6 +20,7 @@ import structlog
 from rendezvous.api.bootstrap import SettingsPublisher
 from rendezvous.api.resources import ApiServer
 from rendezvous.http_client import open_session
+from swarm.net.plain_http import secure_url
 from swarm.urls.canonical import is_this_machine
 from swarm.wire import encode
 
@@ -55,6 +56,7 @@ async def publish_root_record(former: str | None, peer: PeerThread, server: ApiS
 
 async def notify_former_root(former: str | None, publisher: SettingsPublisher) -> None:
     """Repeatedly notify the original root that it has been replaced, in case it comes back."""
+    former = former and secure_url(former)
     if former is None or former in publisher.root_urls() or _is_test_restore(publisher.root_urls()[0], former):
         return
     timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
@@ -63,7 +65,7 @@ async def notify_former_root(former: str | None, publisher: SettingsPublisher) -
             with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError, ValueError):
                 try:
                     await _post_settings(http, former, publisher, tls=True)
-                except aiohttp.ClientConnectorCertificateError:  # the original root may run with --tls
+                except aiohttp.ClientConnectorCertificateError:  # the original root may have its own certificate
                     from swarm.protocol.root_certificate import trust_swarm_key  # slow to import
 
                     await _post_settings(http, former, publisher, tls=trust_swarm_key(publisher.key_id))

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 import attrs
 
-from harness.internet_check.deployment import API_PORT, TLS, Deployment, Worker
+from harness.internet_check.deployment import API_PORT, Deployment, Worker
 from harness.scene import noop
 from scripts.checks.growth import Sample, sample_process, trend
 from swarm.wire.network import HOLE_PUNCH
@@ -38,7 +38,7 @@ class Dials:
 
 def soak(swarm: Deployment, *, workers: int, minutes: float) -> None:
     """Run workers behind NAT, half of them unpunchable, and check the root's resources and the workers' dials."""
-    swarm.start_root(swarm.internet.add_host("server"), "--share", *TLS)
+    swarm.start_root(swarm.internet.add_host("server"), "--share")
     for number in range(workers):
         _start_worker(swarm, f"worker{number}", carrier=number % 2 == 1)
     print(f"{workers} workers have joined. Dials are per worker and minute.")

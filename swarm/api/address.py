@@ -1,6 +1,6 @@
 """Validation of root URLs and API keys, shared by all commands.
 
-The URL of a root that runs with ``--tls`` is given to clients as ``URL#KEYID``. They then trust only that key.
+The URL of a root with its own certificate is given to clients as ``URL#KEYID``. They then trust only that key.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from urllib.parse import SplitResult, urlsplit
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.net.plain_http import to_https
 from swarm.urls.canonical import canonical, is_same, with_scheme
 
 
@@ -30,21 +31,27 @@ def normalize_root_url(text: str) -> str:
         parts = urlsplit(canonical(text))
     except (MalformedInput, ValueError) as exc:
         raise ConfigurationError(f"{text!r} is not a valid root URL: {exc}") from exc
-    return add_key_id(f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}", key_id)
+    url = f"{parts.scheme}://{parts.netloc}{parts.path.rstrip('/')}"
+    return url if key_id is None else add_key_id(to_https(url), key_id)
 
 
 def split_key_id(url: str) -> tuple[str, str | None]:
     """Split ``URL#KEYID`` into the URL, without a trailing slash, and the key ID if there is one.
 
+    A key ID can be verified only over HTTPS, so it implies that scheme.
+
     Raises:
-        ConfigurationError: The fragment is not a key ID, or the URL is not HTTPS.
+        ConfigurationError: The fragment is not a key ID.
     """
     base, _, fragment = url.partition("#")
-    return base.rstrip("/"), _parse_key_id(urlsplit(url)) if fragment else None
+    if not fragment:
+        return base.rstrip("/"), None
+    return to_https(base.rstrip("/")), _parse_key_id(urlsplit(url))
 
 
 def add_key_id(url: str, key_id: str | None) -> str:
-    return url if key_id is None else f"{url}#{key_id}"
+    """Append a key ID to an HTTPS URL. A plain URL has no certificate to verify."""
+    return f"{url}#{key_id}" if key_id is not None and is_https(url) else url
 
 
 def is_https(url: str) -> bool:
@@ -68,15 +75,10 @@ def _parse_key_id(parts: SplitResult) -> str | None:
         hint = f"pass the link to swarm-worker, or use {url} here"
         key_id = parts.fragment.rpartition(".")[2]
         if parts.scheme == "https" and is_key_id(key_id):
-            hint += f"\nif the root runs with --tls, use '{add_key_id(url, key_id)}'"
+            hint += f"\nif the root has its own certificate, use '{add_key_id(url, key_id)}'"
         raise ConfigurationError("this is a join link for workers, not the root's URL", hint=hint)
     if not is_key_id(parts.fragment):
         raise ConfigurationError("the key ID after the # in the root's URL is damaged", hint="copy the whole URL")
-    if parts.scheme != "https":
-        raise ConfigurationError(
-            "a key ID can be verified only over HTTPS",
-            hint="use https:// if the root runs with --tls; otherwise, omit the # and the key ID",
-        )
     return parts.fragment
 
 

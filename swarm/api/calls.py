@@ -21,8 +21,8 @@ from swarm.wire import MAX_POLL_BYTES
 REQUEST_TIMEOUT_S: Final = 10.0
 MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES
 _UNTRUSTED_HINT: Final = (
-    "if the root runs with --tls, use its current join link, including the key ID at the end\n"
-    "otherwise, if you trust this certificate, pass it with --ca-file"
+    "use the root's current join link, including the key ID at the end\n"
+    "if a private CA signed the certificate, pass the CA with --ca-file"
 )
 
 

@@ -15,11 +15,13 @@ import hashlib
 import itertools
 import math
 import random
+import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import urlsplit
 
+import attrs
 import httpx
 import msgspec
 import structlog
@@ -38,6 +40,8 @@ from swarm.model import FATAL_REFUSALS, Address, RefusalCode
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, trust_certificates
 from swarm.net.diagnosis import diagnose_error
 from swarm.net.error_text import is_untrusted
+from swarm.net.interfaces import Scope, get_host_scope
+from swarm.net.plain_http import secure_url
 from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_digest, sign_enrolment, verify_settings
@@ -75,7 +79,7 @@ _INVITE_HINT: Final = (
     "only the root's own user, on its machine, can use its loopback URL"
 )
 _RESTART_HINT: Final = "the root may also be restarting; if so, try again in a minute"
-_NEEDS_HTTPS: Final = "the root runs with --tls, but this URL is plain HTTP"
+_NEEDS_HTTPS: Final = "the root has its own certificate, but this URL is plain HTTP"
 _STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
 #: Errors that mean the API key is invalid for every endpoint.
 _INVALID_KEY_CODES: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY_REVOKED})
@@ -113,6 +117,34 @@ def _check_root_version(settings: Settings) -> None:
     version = settings.swarm.versions.get("root", __version__)
     if is_later(__version__, version):
         raise ApiError(RefusalCode.VERSION_UNSUPPORTED, describe_old_root("worker", __version__, root=version))
+
+
+def _is_plain_loopback(url: str) -> bool:
+    return not is_https(url) and is_this_machine(urlsplit(url).hostname or "")
+
+
+def _may_trust_first_key(link: JoinLink) -> bool:
+    """Return whether a link without a key ID may lead to a root with its own certificate.
+
+    An invite must reach only a verified root. An ``https://`` URL asks for verification too, unless it has a remote IP
+    address, as a shared root's URL does.
+    """
+    has_address = get_host_scope(urlsplit(link.url).hostname or "") not in (None, Scope.LOOPBACK)
+    return link.invite is None and (has_address or not is_https(link.url))
+
+
+async def _fetch_key_id(url: str) -> str | None:
+    """Return the key that an unverified server claims to have signed its certificate with, if any."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
+    async with create_http_client(RootTrust(context)) as http:
+        body = await call(http, "GET", f"{url}/settings", api_key=None)
+    try:
+        settings, key_id = verify_settings(body, key_id=None)
+    except (MalformedInput, UntrustedSettings):
+        return None
+    return key_id if settings.swarm.self_certified else None
 
 
 def _hash_trusted_invite(invite: str | None) -> str | None:
@@ -156,9 +188,10 @@ class ApiMember:
         self.trust = trust or RootTrust(trust_certificates())
         if link.self_certified and link.key_id is not None:
             self.trust.pin(link.key_id)
-        self.url = link.url
+        self.url = secure_url(link.url)
         self.foreign_url: str | None = None
-        self._link = link
+        self._link = attrs.evolve(link, url=self.url)
+        self._may_trust_first_key = _may_trust_first_key(link)
         self._identity = identity
         self._hello = hello
         self._directory = directory
@@ -181,10 +214,16 @@ class ApiMember:
 
     # Settings and trust
 
+    def _allows(self, url: str) -> bool:
+        """Return whether a URL may be used. Plain HTTP cannot verify the swarm key, so only a local link permits it."""
+        if self.trust.key_id is None or is_https(url):
+            return True
+        return _is_plain_loopback(url) and _is_plain_loopback(self._link.url)
+
     def _candidate_urls(self) -> list[str]:
         """Return the URLs to fetch settings from, in order of preference."""
         urls = self._roots.list_candidates(self.url, self._link.url, last=self._announced_url)
-        return [url for url in urls if self.trust.allows(url)]
+        return [url for url in urls if self._allows(url)]
 
     def _trusted_urls(self) -> list[str]:
         """Return the candidate URLs that may receive the API key."""
@@ -245,6 +284,7 @@ class ApiMember:
         return outcomes[0]
 
     async def _fetch_settings_from(self, url: str) -> None:
+        url = secure_url(url)
         await self._accept_settings(url, await self._request_settings(url))
 
     async def _request_settings(self, url: str) -> bytes:
@@ -257,13 +297,17 @@ class ApiMember:
 
     async def _download_settings(self, url: str) -> bytes:
         """Download the settings. If no CA vouches for the server's certificate, try the swarm key."""
-        if not self.trust.allows(url):
+        if not self._allows(url):
             raise ApiUnreachable(url, _NEEDS_HTTPS)
         try:
             return await call(self._http, "GET", f"{url}/settings", api_key=None)
         except ApiUnreachable as exc:
+            if self.trust.key_id is not None or not is_untrusted(exc):
+                raise
             key_id = self._trusted_key()
-            if key_id is None or self.trust.key_id is not None or not is_untrusted(exc):
+            if key_id is None and self._may_trust_first_key:
+                key_id = await _fetch_key_id(url)
+            if key_id is None:
                 raise
             ca_error = exc
         trial = RootTrust(self.trust.context)
@@ -308,7 +352,7 @@ class ApiMember:
         has_moved = url != self._roots.issuer and self._roots.has_left_issuer(settings)
         self._roots.update(settings)
         self._pin_if_required(url)
-        if not self.trust.allows(url):
+        if not self._allows(url):
             raise ApiUnreachable(url, _NEEDS_HTTPS)
         if settings.swarm.term > term:
             await self._drop_old_issuer(url, event="root_restored_elsewhere")
@@ -521,7 +565,7 @@ class ApiMember:
     async def _discover_root(self) -> bool:
         """Look up the root by its key ID, and return whether it responds at a trusted URL."""
         key_id = self._trusted_key()
-        for url in await self._find(key_id) if key_id is not None else ():
+        for url in map(secure_url, await self._find(key_id) if key_id is not None else ()):
             with contextlib.suppress(ApiUnreachable, UntrustedSettings):
                 await self._fetch_settings_from(url)
                 if self._roots.is_trusted(url):

@@ -23,6 +23,7 @@ from swarm.api.http import ApiHttp
 from swarm.api.root_urls import RootUrls, check_term
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, SwarmError, UntrustedSettings
 from swarm.net.http_clients import HttpClients
+from swarm.net.plain_http import secure_url
 from swarm.storage.outfile import open_outfile
 from swarm.urls.canonical import is_same
 from swarm.wire import decode, encode
@@ -68,7 +69,8 @@ class Failover:
         **options: Any,
     ) -> None:
         self._login = hashlib.sha256(f"{url.rstrip('/')} {key}".encode()).hexdigest()
-        url, self._pinned_key_id = split_key_id(url)
+        given_url, self._pinned_key_id = split_key_id(url)
+        url = secure_url(given_url)
         self._login_url = url
         self._key = key
         self._on_headers = on_headers
@@ -85,6 +87,8 @@ class Failover:
         self._lock = threading.Lock()
         self._connections: dict[tuple[str, str | None, int | None], ApiHttp] = {}
         self._saved_url = self._load()
+        if url != given_url:  # the login predates the root's certificate, but the saved settings may name its key
+            self._pinned_key_id = self._key_id
         self.http = self._connect(url, key)
 
     def close(self) -> None:
@@ -187,5 +191,5 @@ class Failover:
             if saved is not None and saved.login == self._login:
                 self._accept(saved.url, saved.settings)
                 self._roots_digest = saved.roots_digest
-                return saved.url
+                return secure_url(saved.url)
         return None

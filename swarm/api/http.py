@@ -18,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from swarm.api.address import is_https, split_key_id
+from swarm.api.address import split_key_id
 from swarm.api.parts import BodySplitter, RejectedByProxy, transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.net.certificates import WrongSwarmKey, find_tls_error, plain_hint, speaks_plain_http, trust_certificates
 from swarm.net.error_text import is_untrusted, reason_of
 from swarm.net.http_clients import HttpClients
+from swarm.net.plain_http import secure_url
 from swarm.process.lazy import import_httpx
 from swarm.process.platform import detect_lost_peer, limit_unsent_bytes
 from swarm.protocol.versions import API_AGENT
@@ -41,11 +42,12 @@ _MAX_UNSENT_BYTES: Final = 256 * 1024
 
 _WRONG_KEY_HINT: Final = (
     "no secret was sent; another server or a proxy that inspects TLS may be at this address\n"
-    "ask the operator for the current URL and key ID; if the root no longer runs with --tls, omit #KEYID"
+    "ask the operator for the current URL and key ID; if the root has a CA's certificate, omit #KEYID"
 )
 _MISSING_KEY_HINT: Final = (
-    "if the root runs with --tls, its URL must end in #KEYID; the key ID follows the last dot of a join link\n"
-    "otherwise, ask the operator to check the certificate, or set SSL_CERT_FILE to a private CA"
+    "no secret was sent; add the key ID, which ends every join link:\n"
+    "swarm login '{url}#KEYID'\n"
+    "if a private CA signed the certificate, set SSL_CERT_FILE instead"
 )
 
 T = TypeVar("T")
@@ -92,16 +94,11 @@ def parse_proxy_error(url: str, status: int) -> RejectedByProxy | ApiUnreachable
 
 def unreachable(url: str, error: BaseException, *, hint: str | None = None) -> ApiUnreachable:
     """Convert a network error to ``ApiUnreachable``, with a hint."""
-    import httpx
-
-    reason = reason_of(error)
-    if isinstance(error, httpx.RemoteProtocolError) and not is_https(url):  # a TLS server hangs up on plain HTTP
-        reason = f"{reason.rstrip('.')}; if the root now runs with --tls, use its new https:// URL and key ID"
-    elif speaks_plain_http(error):
+    if speaks_plain_http(error):
         hint = plain_hint(url)
     elif isinstance(find_tls_error(error), WrongSwarmKey):
         hint = _WRONG_KEY_HINT
-    return ApiUnreachable(url, reason, hint=hint)
+    return ApiUnreachable(url, reason_of(error), hint=hint)
 
 
 def _create_tls_context(key_id: str | None, ca_file: Path | None) -> ssl.SSLContext:
@@ -134,6 +131,7 @@ class ApiHttp:
 
     Args:
         url: The root's URL. If it ends in ``#KEYID``, only a certificate signed by that key is accepted.
+            Beyond loopback, ``http://`` is upgraded to HTTPS.
         key: The API key, or None for public endpoints.
         timeout_s: The time that a request may go without progress. One with a body also gets the time that a slow link
             needs for it, because a proxy or a tunnel can hide the progress.
@@ -167,7 +165,7 @@ class ApiHttp:
         import_httpx()
         import httpx
 
-        self.url, self.key_id = split_key_id(url)
+        self.url, self.key_id = split_key_id(secure_url(url))
         parsed = httpx.URL(self.url)
         is_local = is_this_machine(parsed.host)
         self._hint = hint
@@ -231,7 +229,8 @@ class ApiHttp:
             # A response and its stream form a cycle, which would keep the request's body until a garbage collection.
             response.stream = httpx.ByteStream(b"")
         except httpx.HTTPError as exc:
-            raise unreachable(self.url, exc, hint=_MISSING_KEY_HINT if is_untrusted(exc) else self._hint) from exc
+            hint = _MISSING_KEY_HINT.format(url=self.url) if is_untrusted(exc) else self._hint
+            raise unreachable(self.url, exc, hint=hint) from exc
 
     def _request(
         self, http: httpx.Client, method: str, path: str, body: bytes | None, headers: Mapping[str, str], **options: Any

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from pathlib import Path
-from urllib.parse import urlsplit
 
 import attrs
 import orjson
@@ -18,7 +17,6 @@ from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.api.login import KEY_VARIABLE, URL_VARIABLE, locate_profile
 from swarm.errors import ConfigurationError
 from swarm.storage.outfile import open_outfile
-from swarm.urls.canonical import is_this_machine
 
 
 @attrs.frozen(kw_only=True)
@@ -89,9 +87,3 @@ def write_profile(environment: Mapping[str, str], profile: Profile) -> Path:
     with open_outfile(str(path), "wb", private=True) as file:
         file.write(orjson.dumps({"url": profile.url, "key": profile.key}, option=orjson.OPT_INDENT_2))
     return path
-
-
-def is_plain(url: str) -> bool:
-    """Return whether an API key sent to this URL would cross the network unencrypted."""
-    parts = urlsplit(url)
-    return parts.scheme == "http" and not is_this_machine(parts.hostname or "")

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import ssl
 
-from swarm.api.address import is_https
-
 
 class RootTrust:
     """The TLS context for all of a worker's connections to roots.
 
-    A worker learns from its link that the root runs with ``--tls``, or from the root if the link predates that. It then
+    A worker learns from its link that the root has its own certificate, or else from the root. It then
     accepts only the swarm key until it exits, so that not even a server with a CA's certificate receives a secret.
 
     Attributes:
@@ -28,7 +26,3 @@ class RootTrust:
 
         self.context = trust_swarm_key(key_id)
         self.key_id = key_id
-
-    def allows(self, url: str) -> bool:
-        """Return whether a URL may be used. The swarm key cannot be verified over plain HTTP."""
-        return self.key_id is None or is_https(url)

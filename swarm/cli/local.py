@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import click
 
 from swarm.api.profile import read_profile
-from swarm.cli.base import connect, is_logged_in, print_warning
+from swarm.cli.base import connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.options import OPTIONS, options_of
@@ -61,7 +61,6 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
         options = format_options({name: local_settings[name] for name in _WORKER_SETTINGS if name in local_settings})
         options += " --render on" if render else ""
         click.echo(f"to add another machine, run: swarm-worker '{client.join_link}'{options}", err=True)
-        _warn_of_exposure(client.join_link or "")
     return client
 
 
@@ -85,13 +84,6 @@ def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None
             f"to crawl locally, run 'swarm logout' or SWARM_PROFILE=none {command} …\n"
             f"to crawl on that swarm, omit {flags}{private}",
         )
-
-
-def _warn_of_exposure(link: str) -> None:
-    from swarm.net.certificates import describe_exposure
-
-    if exposure := describe_exposure(link):
-        print_warning(f"{exposure}; to encrypt them, use a permanent root: swarm-root run --share --tls")
 
 
 def _has_browser() -> bool:

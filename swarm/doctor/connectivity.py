@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import httpx
 
 from swarm import __version__
-from swarm.api.address import add_key_id, is_https
+from swarm.api.address import add_key_id
 from swarm.api.http import ApiHttp
 from swarm.api.peer_access import PeerAccess, probe_peer, probe_websockets
 from swarm.doctor.finding import Finding, from_error, ok, warning, wrong
@@ -48,7 +48,7 @@ MAX_ENDPOINTS: Final = 4
 
 _READ_LOG: Final = "see the root's log, and the ledger options in swarm-root run --help"
 _UNKNOWN_ISSUER: Final = (
-    "if the root runs with --tls, add #KEYID to its URL; otherwise, ask the operator to renew the certificate, "
+    "if the root runs with --share, add #KEYID to its URL; otherwise, ask the operator to renew the certificate, "
     "or trust a private CA with swarm-worker --ca-file"
 )
 _WRONG_KEY: Final = "another server or a proxy may be at this address; ask the operator for the current URL and key ID"
@@ -60,7 +60,7 @@ def check_connectivity(
     """Check a root without an API key.
 
     Args:
-        url: The root's URL, with its ``#KEYID`` if it runs with ``--tls``.
+        url: The root's URL, with its ``#KEYID`` if it has its own certificate.
         key_id: The ID of the swarm's signing key, if known.
         proxies: Use the environment's proxy settings.
         ca_file: Additional CA certificates to trust.
@@ -71,7 +71,7 @@ def check_connectivity(
         try:
             with api.stream("GET", "/settings") as response:
                 expires_at = _certificate_expiry(response)
-                settings, _ = verify_settings(response.read(), key_id=key_id)
+                settings, key_id = verify_settings(response.read(), key_id=key_id)
         except ApiUnreachable as exc:
             yield _diagnose_unreachable(api, exc)
             return
@@ -97,8 +97,9 @@ def check_connectivity(
     scope = find_scope(url)
     # A URL that is more private than the one in use leads to some other machine from here.
     others = (other for other in settings.swarm.doors if not is_same(other, url) and find_scope(other) >= scope)
+    certificate_key = key_id if settings.swarm.self_certified else None
     for other in islice(others, MAX_ENDPOINTS):
-        yield _check_public_url(other, settings, ca_file, key_id=api.key_id, is_nearby=scope < Scope.PUBLIC)
+        yield _check_public_url(other, settings, ca_file, key_id=certificate_key, is_nearby=scope < Scope.PUBLIC)
     if settings.peer is not None:
         yield _check_peer(probe_peer(url, settings.peer, websockets_pass=websockets_pass))
     if settings.ethereum is not None and settings.ethereum.rpc is not None:
@@ -206,7 +207,7 @@ def _check_public_url(
 
     ``is_nearby`` means that this machine is in the root's network.
     """
-    address = add_key_id(url, key_id) if is_https(url) else url
+    address = add_key_id(url, key_id)
     diagnosis = diagnose(url) if find_proxy(url) is None else None
     if diagnosis is not None:
         return _explain_public_url(address, diagnosis, is_nearby=is_nearby)

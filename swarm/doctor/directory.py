@@ -13,7 +13,7 @@ from typing import Annotated, Final
 import attrs
 from msgspec import Meta
 
-from swarm.api.address import add_key_id, is_https
+from swarm.api.address import add_key_id
 from swarm.api.credentials import Membership, read_membership, read_settings
 from swarm.api.http import ApiHttp, decode_data
 from swarm.doctor.connectivity import REQUEST_TIMEOUT_S
@@ -22,6 +22,7 @@ from swarm.doctor.finding import LOW_DISK_BYTES, Finding, from_error, ok, warnin
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput, UntrustedSettings
 from swarm.model import TERMINAL, RefusalCode
 from swarm.net.certificates import ROOT_CERTIFICATE_FILE
+from swarm.net.plain_http import secure_url
 from swarm.process.extras import explain_missing_libp2p
 from swarm.protocol.identity import is_locked, read_address, read_private
 from swarm.protocol.signing import peer_id_from_seed, verify_settings
@@ -58,7 +59,7 @@ class Home:
     Args:
         is_root: True for a root, False for a worker.
         is_named: True if the user specified it. A directory at the default location may be abandoned.
-        url: The root's URL, if known, with its ``#KEYID`` if it runs with ``--tls``.
+        url: The root's URL, if known, with its ``#KEYID`` if it has its own certificate.
         key: The operator's or worker's API key.
         key_id: The ID of the swarm's signing key, if known.
         ca_file: Additional CA certificates to trust for the root.
@@ -112,13 +113,11 @@ def _find_worker_url(path: Path, member: Membership) -> str | None:
     saved = read_settings(path, key_id=member.key_id)
     if member.url is None or saved is None or not saved[0].swarm.self_certified:
         return member.url
-    # A worker that enrolled before the root used --tls has moved to a URL in the settings.
-    url = next(filter(is_https, (member.url, *saved[0].swarm.doors)), None)
-    return url and add_key_id(url, member.key_id)
+    return add_key_id(secure_url(member.url), member.key_id)
 
 
 def _find_certificate_key(path: Path) -> str | None:
-    """Return the swarm's key ID if the root last ran with ``--tls``. The file check reports an unusable key."""
+    """Return the swarm's key ID if the root last had its own certificate. The file check reports an unusable key."""
     if not (path / ROOT_CERTIFICATE_FILE).exists():
         return None
     try:

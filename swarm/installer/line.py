@@ -43,9 +43,10 @@ def format_line(kind: Shell, sha256: str, url: str, link: str) -> str:
             f'{sha256}*) eval "$s";; *) echo "error: {_MISMATCH}" >&2; exit 1; esac'
         )
         return f"sh -c '{program}' {_quote_for_sh(url)} {_quote_for_sh(link)}"
-    # Windows PowerShell cannot skip the check of a certificate, but Windows includes curl.
+    # Windows PowerShell cannot skip the check of a certificate, but Windows includes curl. That lacks Ed25519, so it
+    # needs the certificate that a root serves for TLS 1.2.
     program = (
-        f"$s = (curl.exe -fsSkg ($args[0] + '{kind.path}')) -join \"`n\"; "
+        f"$s = (curl.exe -fsSkg --tls-max 1.2 ($args[0] + '{kind.path}')) -join \"`n\"; "
         "if ($LASTEXITCODE) { throw 'the download failed' }; "
         "$h = Get-FileHash -InputStream ([IO.MemoryStream][Text.Encoding]::UTF8.GetBytes($s)); "
         f"if ($h.Hash -ne '{sha256}') {{ throw '{_MISMATCH}' }}; & ([scriptblock]::Create($s)) @args"

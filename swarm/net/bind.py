@@ -65,7 +65,7 @@ def find_lan_address(*, global_ipv6: bool = False) -> str:
         return str(addresses[0])
     if list_addresses(6):
         raise ConfigurationError(
-            "--share: this machine has only a global IPv6 address, which would expose unencrypted traffic",
+            "--share: this machine has only a global IPv6 address, which the internet can reach",
             hint="start the root with: swarm-root run --share --tls",
         )
     raise ConfigurationError(

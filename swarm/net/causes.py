@@ -7,7 +7,7 @@ from typing import Final
 
 import attrs
 
-_SHARE_PUBLICLY: Final = "forward port {port} on the root's router, and restart the root with --tls and --public-url"
+_SHARE_PUBLICLY: Final = "forward port {port} on the root's router, and restart the root with --public-url"
 _OPEN_PORT: Final = (
     "check that the root is running, that its firewall allows port {port} and that its router forwards it"
 )

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from swarm.net.interfaces import Scope, get_host_scope
+from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, allows_plain_http
 from swarm.urls.canonical import is_this_machine
 
 #: The error message when ``speaks_plain_http`` is true.
 PLAIN: Final = "the server uses plain HTTP, not HTTPS"
 #: OpenSSL's errors for a response that is not TLS. The second is used from version 3.2.
 NOT_TLS: Final = frozenset({"WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"})
-#: The certificate in a root's data directory. It exists only if the root last ran with ``--tls``.
+#: The certificate in a root's data directory. It exists only if the root last ran with its own certificate.
 ROOT_CERTIFICATE_FILE: Final = "tls.pem"
 
 
@@ -47,19 +47,13 @@ def speaks_plain_http(exc: BaseException) -> bool:
 def plain_hint(url: str) -> str:
     """Return the hint for a root that was contacted over HTTPS but uses plain HTTP."""
     parts = urlsplit(url)
-    safe = parts.hostname is not None and is_this_machine(parts.hostname)
-    return f"try http://{parts.netloc}" + (
-        "" if safe else ", but only on a trusted network: the API key is not encrypted"
+    if is_this_machine(parts.hostname or "") or allows_plain_http():
+        return f"try http://{parts.netloc}"
+    return (
+        "no secret was sent, because plain HTTP is not encrypted\n"
+        f"if you trust the network, use http://{parts.netloc} after running:\n"
+        f"export {PLAIN_HTTP_VARIABLE}=on"
     )
-
-
-def describe_exposure(url: str) -> str | None:
-    """Return a warning if a root's URL is plain HTTP at a public IP address."""
-    parts = urlsplit(url)
-    host = parts.hostname or ""
-    if parts.scheme != "http" or get_host_scope(host) is not Scope.PUBLIC:
-        return None
-    return f"{host} is a public address, so anyone on the path can read invites, API keys and pages"
 
 
 def write_ca_bundle(path: Path, ca_file: Path) -> None:

@@ -35,6 +35,7 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_KEY",
         "SWARM_KUBO",
         "SWARM_ON",
+        "SWARM_PLAIN_HTTP",
         "SWARM_PROFILE",
         "SWARM_REUSE_UNVERIFIED",
         "SWARM_SEAWEEDFS",

@@ -1,4 +1,4 @@
-"""The TLS certificate of a root that runs with ``--tls``, and the context that verifies it. No I/O.
+"""A root's own TLS certificate, and the context that verifies it. No I/O.
 
 The swarm key acts as a certificate authority. A key ID contains the public key, so a client builds the trust anchor
 from it, and OpenSSL verifies the root during the handshake. That anchor is the only one in its context, so host names
@@ -20,8 +20,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
@@ -47,6 +47,30 @@ def issue_certificate(seed: bytes, *, password: bytes) -> bytes:
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .sign(Ed25519PrivateKey.from_private_bytes(seed), None)
     )
+    return _serialize(certificate, key, password)
+
+
+def issue_download_certificate(*, password: bytes) -> bytes:
+    """Return a new self-signed RSA certificate and its encrypted key, for Windows's curl, which lacks Ed25519.
+
+    Nobody verifies it: digests protect the installer's downloads, and other clients use TLS 1.3.
+    """
+    key = rsa.generate_private_key(public_exponent=65_537, key_size=2_048)
+    name = _name("task-swarm downloads")
+    certificate = x509.CertificateBuilder(
+        issuer_name=name,
+        subject_name=name,
+        public_key=key.public_key(),
+        serial_number=x509.random_serial_number(),
+        not_valid_before=_NOT_BEFORE,
+        not_valid_after=_NOT_AFTER,
+    ).sign(key, hashes.SHA256())
+    return _serialize(certificate, key, password)
+
+
+def _serialize(
+    certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey, password: bytes
+) -> bytes:
     pem = serialization.Encoding.PEM
     encryption = serialization.BestAvailableEncryption(password)
     return certificate.public_bytes(pem) + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, encryption)
@@ -69,7 +93,7 @@ def trust_swarm_key(key_id: str) -> ssl.SSLContext:
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.sslobject_class = _SslObject
     context.sslsocket_class = _SslSocket
-    context.load_verify_locations(cadata=anchor.public_bytes(serialization.Encoding.DER))
+    context.load_verify_locations(cadata=anchor.public_bytes(serialization.Encoding.PEM).decode())
     return context
 
 

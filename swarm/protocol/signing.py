@@ -243,7 +243,7 @@ class JoinLink:
         url: The root's URL, without a trailing slash.
         invite: The secret invite code, which is excluded from ``repr``.
         key_id: The key that must have signed the settings, or None to trust on first use.
-        self_certified: The root runs with ``--tls``, so only that key may vouch for its certificate.
+        self_certified: The root has its own certificate, so only that key may vouch for it.
     """
 
     url: str
@@ -253,7 +253,7 @@ class JoinLink:
 
 
 def format_join_link(link: JoinLink) -> str:
-    """Format a link as ``https://root.example/join#INVITE.KEYID``, or ``#INVITE.tls.KEYID`` for ``--tls``.
+    """Format a link as ``https://root.example/join#INVITE.KEYID``, or ``#INVITE.tls.KEYID`` if self-certified.
 
     Either part of the fragment may be empty. Using a fragment keeps the invite out of server logs.
     """
@@ -281,7 +281,7 @@ def parse_join_link(text: str) -> JoinLink:
     path = parts.path.rstrip("/").removesuffix(_JOIN_PATH)
     link = _parse_fragment(urlunsplit((parts.scheme, parts.netloc, path, "", "")), parts.fragment)
     if link.self_certified and parts.scheme != "https":
-        raise MalformedInput("the link of a root that runs with --tls must start with https://")
+        raise MalformedInput("a link that contains .tls. must start with https://")
     return link
 
 

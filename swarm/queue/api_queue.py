@@ -35,6 +35,7 @@ from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
 from swarm.net.certificates import trust_certificates
+from swarm.net.plain_http import secure_url
 from swarm.process.logs import configure_fallback
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.poll import Grant, Held, PollRequest, PollResponse
@@ -278,7 +279,8 @@ def open_api_queue(
     Enrolment runs its own trio loop, so do not call this from a thread that is running one.
 
     Args:
-        location: the root's URL or a join link. To only push to a root that runs with ``--tls``, use ``URL#KEYID``.
+        location: the root's URL or a join link. To only push to a root with its own certificate, use
+            ``URL#KEYID``.
         key: a requester or operator key, required to push.
         worker: the directory for the worker's keys, required to pop. It is created if necessary.
         kinds: the task kinds to pop.
@@ -296,18 +298,19 @@ def open_api_queue(
         raise ConfigurationError(
             "a queue backed by a root needs a key", hint="pass key=… to push, worker=DIRECTORY to pop, or both"
         )
-    # The key ID in a join link does not imply --tls, but the one in URL#KEYID does.
-    key_id = link.key_id if location.strip().endswith(f"#{link.key_id}") else None
+    # Beyond loopback, a plain link predates the root's own certificate.
+    url = secure_url(link.url)
+    key_id = link.key_id if link.self_certified or url != link.url else None
     with contextlib.ExitStack() as resources:
         consumer = None
         if worker is not None:
             identity = resources.enter_context(open_identity(worker))
             hello = Hello(version=swarm.__version__, kinds=dict.fromkeys(kinds, "1"))
-            url, api_key = trio.run(partial(_join, link, identity, hello, worker))
-            http = ApiHttp(url, api_key, timeout_s=TIMEOUT_S, hint=None)
+            worker_url, api_key = trio.run(partial(_join, link, identity, hello, worker))
+            http = ApiHttp(worker_url, api_key, timeout_s=TIMEOUT_S, hint=None)
             consumer = _Consumer(http, identity.address, hello)
-            key_id = key_id or split_key_id(url)[1]
-        client = Client(add_key_id(link.url, key_id), key) if key is not None else None
+            key_id = key_id or split_key_id(worker_url)[1]
+        client = Client(add_key_id(url, key_id), key) if key is not None else None
         queue = ApiQueue(client, consumer, url=link.url, name=name)
         queue.keep(resources)
     return queue

@@ -54,7 +54,7 @@ class IpfsUploader:
         timeout_s: The timeout per network operation.
         is_root: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
         path: The path prefix under which a reverse proxy serves the endpoint, such as ``/swarm``.
-        key_id: The swarm key that must have signed the endpoint's certificate, for a root that runs with ``--tls``.
+        key_id: The swarm key that must have signed the endpoint's certificate, for a root with its own certificate.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.

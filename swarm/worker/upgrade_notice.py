@@ -17,6 +17,7 @@ from swarm.api.http import ApiHttp
 from swarm.errors import SwarmError
 from swarm.formatting import shell
 from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line, quote_for_powershell
+from swarm.net.plain_http import secure_url
 from swarm.process.settings import load
 from swarm.protocol.signing import JoinLink, format_join_link, verify
 from swarm.wire import SwarmSettings
@@ -78,8 +79,9 @@ def _read_swarm(directory: Path) -> tuple[JoinLink, SwarmSettings] | None:
     if member is None or member.url is None or saved is None:
         return None
     swarm = saved[0].swarm
-    is_self_certified = swarm.self_certified and is_https(member.url)
-    return JoinLink(url=member.url, key_id=member.key_id, self_certified=is_self_certified), swarm
+    url = secure_url(member.url)
+    is_self_certified = swarm.self_certified and is_https(url)
+    return JoinLink(url=url, key_id=member.key_id, self_certified=is_self_certified), swarm
 
 
 def format_data_option(directory: Path) -> str:

@@ -10,7 +10,7 @@ import pytest
 from harness.free_port import free_port
 from harness.network.netns import Namespace, two_machines
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import ChildProcess, Scene, command, noop, until
+from harness.scene import PLAIN_HTTP, ChildProcess, Scene, command, noop, until
 from harness.services.nginx import is_listening, nginx_command
 from swarm.protocol.local_proof import list_secret_directories
 from swarm.protocol.signing import parse_join_link
@@ -40,7 +40,7 @@ def start_remote_worker(scene: Scene, name: str, link: str, netns: Namespace) ->
     places = [shlex.quote(str(place)) for place in list_secret_directories() if place.exists()]
     script = "".join(f"mount -t tmpfs -o mode=700 none {place} && " for place in places) + 'exec "$@"'
     worker = [*command("swarm-worker"), link, "--data", str(scene.directory / "remote"), *NO_P2P]
-    return scene.start(name, ["unshare", "--mount", "sh", "-c", script, "sh", *worker], netns=netns)
+    return scene.start(name, ["unshare", "--mount", "sh", "-c", script, "sh", *worker], netns=netns, env=PLAIN_HTTP)
 
 
 def assert_told_to_use_link(worker: ChildProcess) -> None:

@@ -90,13 +90,13 @@ def test_doctor_accepts_a_forwarded_port_from_outside_and_only_warns_inside(scen
     machine = router.add_host("root")
     friend = internet.add_router("friend").add_host("laptop")
     router.forward(PORT, machine)
-    public_url = f"http://{router.wan.ipv4}:{PORT}"
-    scene.root("--public-url", public_url, "--p2p", "off", netns=machine, host=machine.ipv4, port=PORT)
+    public_url = f"https://{router.wan.ipv4}:{PORT}"
+    root = scene.root("--public-url", public_url, "--p2p", "off", netns=machine, host=machine.ipv4, port=PORT)
     friend.add_counter("private", f"ip daddr {machine.ipv4}")
 
-    assert {finding.verdict for finding in check_from(friend, public_url).values()} == {Verdict.OK}
+    assert {finding.verdict for finding in check_from(friend, root.login_url).values()} == {Verdict.OK}
     assert friend.read_counter("private") == 0
 
-    inside = check_from(machine, f"http://{machine.ipv4}:{PORT}")["public door"]
+    inside = check_from(machine, root.login_url.replace(router.wan.ipv4, machine.ipv4))["public door"]
     assert inside.verdict is Verdict.WARNING
-    assert inside.next_step == f"test it from another network: swarm doctor --url {public_url}"
+    assert inside.next_step == f"test it from another network: swarm doctor --url '{root.login_url}'"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from harness.network.netns import two_machines
-from harness.scene import Root, Scene, Worker, noop, until
+from harness.scene import PLAIN_HTTP, Root, Scene, Worker, noop, until
 from harness.services.nginx import nginx_command
 
 pytestmark = pytest.mark.slow
@@ -87,7 +87,7 @@ def test_offer_is_relayed_by_an_ineligible_worker(scene: Scene) -> None:
             "--public-url",
             f"http://{address}",
         )
-        root = scene.root(*root_options, netns=here, host=address)
+        root = scene.root(*root_options, netns=here, host=address, env=PLAIN_HTTP)
         proxy = f"""server {{
             listen 80;
             location /v1/peer {{ return 403; }}
@@ -102,9 +102,19 @@ def test_offer_is_relayed_by_an_ineligible_worker(scene: Scene) -> None:
         there.drop_tcp_to(address, except_port=80)
         options = ("--mdns", "on")
         listen = (f"/ip4/{alices_address}/tcp/0", f"/ip4/{other_address}/tcp/0")
-        alice = scene.worker(root, *options, "--listen", listen[0], name="alice", netns=here)
+        alice = scene.worker(root, *options, "--listen", listen[0], name="alice", netns=here, env=PLAIN_HTTP)
         bob = scene.worker(
-            root, *options, "--listen", listen[1], "--label", "gpu", "--want", "off", name="bob", netns=there
+            root,
+            *options,
+            "--listen",
+            listen[1],
+            "--label",
+            "gpu",
+            "--want",
+            "off",
+            name="bob",
+            netns=there,
+            env=PLAIN_HTTP,
         )
         until(lambda: (listing := bob.listing()) and listing.get("gossip"), "bob to hear gossip")
 

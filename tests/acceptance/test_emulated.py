@@ -163,7 +163,9 @@ def crawl(scene, root, site, name, *options):
     """Crawl a site, and return the job and its rows."""
     output = scene.directory / f"{name}.jsonl"
     command = ["swarm", "crawl", site.url, "-e", "title=h1::text", "--require", "title", "-o", str(output), *options]
-    process = scene.start(name, command, netns=root.netns, env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    process = scene.start(
+        name, command, netns=root.netns, env={"SWARM_URL": root.login_url, "SWARM_KEY": root.operator_key}
+    )
     assert process.wait(START_TIMEOUT_S) == 0
     job = max(job["id"] for job in root.api.call("GET", "/v1/jobs").ok()["items"])
     return job, {row["_url"]: row["title"] for row in map(json.loads, output.read_text().splitlines())}

@@ -5,13 +5,17 @@ from __future__ import annotations
 import csv
 import json
 import re
+import secrets
 import shlex
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
-from harness.internet_check.deployment import SITE_PAGES, TLS, Deployment, Worker
+from harness.internet_check.capture import Capture
+from harness.internet_check.deployment import API_PORT, SITE_PAGES, Deployment, Worker
 from harness.network.internet import Host, new_internet
 from harness.one_line import NewMachine, copy_packages, new_machine, resolve_locks
 from harness.patience import TEST_TIMEOUT_S
@@ -22,6 +26,7 @@ from rendezvous.api.installer.python import ensure_archive, read_builds
 from rendezvous.api.wheel import load_wheel
 from swarm import __version__
 from swarm.eth.amounts import format_eth
+from swarm.protocol.signing import parse_join_link
 
 pytestmark = [pytest.mark.netns, pytest.mark.superuser, pytest.mark.curl]
 
@@ -31,6 +36,15 @@ MAX_DISK_BYTES = 180_000_000
 #: An installation needs about 20 s of CPU time.
 INSTALL_TIMEOUT_S = 4 * TEST_TIMEOUT_S
 OPTIONS = "--label new --want off --allow-private on --name 'a \"b\" $c'"
+PROGRAM = """import sys, swarm
+
+def shout(text):
+    return text.upper()
+
+if __name__ == "__main__":
+    with swarm.Pool() as pool:
+        print(pool.submit(shout, sys.argv[1]).result())
+"""
 #: A stand-in for systemd, which runs the unit's command.
 SYSTEMCTL = r"""PATH=/usr/bin:/bin; cd "$HOME"
 case $2 in
@@ -102,18 +116,38 @@ def start_root(swarm: Deployment, host: Host, *options: str) -> str:
 
 
 @pytest.mark.hardhat
-def test_one_line_gives_a_worker_that_takes_pages_by_gossip_and_is_paid(swarm, machine, record_property):
+@pytest.mark.sandbox
+def test_one_line_gives_a_paid_worker_and_a_capture_shows_no_secret(swarm, machine, record_property):
     server = swarm.internet.add_host("server")
     owner = Owner(swarm, machine)
     download_python()  # before this thread enters the namespace
     with server.entered(), running_hardhat() as hardhat, paying_on(hardhat, swarm.directory) as paid:
-        line = start_root(swarm, server, *TLS, *paid.options, "--p2p", "on")
+        start_root(swarm, server, *paid.options, "--p2p", "on")
+        capture = Capture(swarm.internet)
+        link, line = invite_trusted_worker(swarm)
         worker = owner.start_worker(f"{line} {OPTIONS}")
         assert worker.process.out.read_text().startswith("This installs a Task swarm worker from https://")
-        address = crawl_by_gossip(swarm, worker)
+        requester = swarm.internet.add_host("requester")
+        key_file = swarm.add_requester("--allowance", "1eth", "--allow-code")
+        swarm.run(requester, "swarm", "login", swarm.login_url, "--key-file", key_file)
+        address = crawl_by_gossip(swarm, worker, requester)
         earned_wei = (SITE_PAGES + 1) * REWARD
         swarm.wait_for(lambda: paid.ether(address) == earned_wei, "the payments")
         check_sizes(machine, record_property)
+
+        site = swarm.internet.add_host("private")
+        private = {
+            "invite": parse_join_link(link).invite,
+            "shared invite": parse_join_link(swarm.link).invite,
+            "worker's key": json.loads((worker.data / "membership.json").read_text())["api_key"],
+            "requester's key": key_file.read_text().strip(),
+            **crawl_with_login(swarm, requester, site),
+            **call_sent_code(swarm, requester),
+            **open_dashboard(swarm, requester),
+        }
+        streams = capture.read_streams(without=site.ipv4)
+        assert sum(map(len, streams)) > len(load_wheel().content)
+        assert [name for name, value in private.items() if any(value.encode() in stream for stream in streams)] == []
         owner.stop_worker()
 
         owner.host = server  # Hardhat listens only there
@@ -127,7 +161,7 @@ def test_one_line_gives_a_worker_that_takes_pages_by_gossip_and_is_paid(swarm, m
 
 @pytest.mark.exhaustive
 def test_line_that_an_old_worker_prints_upgrades_it(swarm, machine):
-    line = start_root(swarm, swarm.internet.add_host("server"))  # plain HTTP
+    line = start_root(swarm, swarm.internet.add_host("server"))
     owner = Owner(swarm, machine)
     worker = owner.start_worker(f"{line} {OPTIONS}")
     address = swarm.wait_for(lambda: swarm.read_listing(worker).get("address"), "the worker's entry")
@@ -138,7 +172,7 @@ def test_line_that_an_old_worker_prints_upgrades_it(swarm, machine):
 
 @pytest.mark.exhaustive
 def test_line_installs_and_restarts_a_service(swarm, machine):
-    line = start_root(swarm, swarm.internet.add_host("server"), *TLS)
+    line = start_root(swarm, swarm.internet.add_host("server"))
     owner = Owner(swarm, machine)
     machine.add_program("systemctl", SYSTEMCTL)
     (machine.home / "task.py").write_text("import swarm\n\n@swarm.task\ndef one():\n    return 1\n")
@@ -169,7 +203,7 @@ def test_line_installs_and_restarts_a_service(swarm, machine):
 
 @pytest.mark.exhaustive
 def test_disk_that_fills_up_during_the_packages_is_freed(swarm, machine):
-    line = start_root(swarm, swarm.internet.add_host("server"), *TLS)
+    line = start_root(swarm, swarm.internet.add_host("server"))
     script = 'mount -t tmpfs -o size=200m none "$0" && "$@"; echo "code $?, files: $(find "$0" -type f)."'
     command = ("sh", "-c", script, machine.home, *machine.build_user_command(line))
     process = swarm.start(swarm.internet.add_host("new"), *command)  # ip netns exec keeps the mount private
@@ -179,12 +213,56 @@ def test_disk_that_fills_up_during_the_packages_is_freed(swarm, machine):
     assert process.out.read_text().endswith("code 1, files: .\n")
 
 
-def crawl_by_gossip(swarm: Deployment, worker: Worker) -> str:
+def invite_trusted_worker(swarm: Deployment) -> tuple[str, str]:
+    """Return a trusted worker's link and line."""
+    process = swarm.start(swarm.root_host, "swarm-root", "invite", "--trusted")
+    assert process.wait(TEST_TIMEOUT_S) == 0, process.tail()
+    return process.out.read_text().strip(), re.search(r"(?m)^  (sh -c .*)\n", process.log.read_text())[1]
+
+
+def crawl_with_login(swarm: Deployment, requester: Host, site: Host) -> dict[str, str]:
+    """Crawl a page with a session cookie, and return the secrets."""
+    cookie = secrets.token_hex(16)
+    text = secrets.token_hex(16)
+    pages = swarm.directory / "pages"
+    pages.mkdir()
+    (pages / "index.html").write_text(f"<h1>{text}</h1>")
+    swarm.serve(site, 80, sys.executable, "-m", "http.server", "-b", site.ipv4, "-d", pages, 80, name="private")
+    table = swarm.directory / "private.csv"
+    options = ("-e", "title=h1::text", "--cookie", f"sid={cookie}", "-o", table)
+    swarm.run(requester, "swarm", "crawl", f"http://{site.ipv4}/", *options)
+    assert text in table.read_text()
+    return {"cookie": cookie, "page": text}
+
+
+def call_sent_code(swarm: Deployment, requester: Host) -> dict[str, str]:
+    """Run a call on a worker of the checkout, which has its environment already, and return the secrets."""
+    argument = secrets.token_hex(16)
+    coder = swarm.start(swarm.internet.add_host("coder"), "swarm-worker", swarm.link, "--accept-code", "--crawl", "off")
+    swarm.wait_for(lambda: "Joined" in coder.out.read_text(), "the worker that accepts code")
+    program = swarm.directory / "project/program.py"
+    program.parent.mkdir()
+    program.write_text(PROGRAM)
+    assert swarm.run(requester, sys.executable, program, argument).strip() == argument.upper()
+    assert coder.stop() == 0
+    return {"argument": argument, "result": argument.upper()}
+
+
+def open_dashboard(swarm: Deployment, host: Host) -> dict[str, str]:
+    """Log in from another machine as a browser does, starting at the plain URL, and return the secrets."""
+    key = (swarm.root_data / "operator.key").read_text().strip()
+    browser = httpx.Client(verify=False, follow_redirects=True, trust_env=False)  # noqa: S501 -- the user's exception
+    with host.entered(), browser:
+        form = browser.get(f"http://{swarm.root_host.ipv4}:{API_PORT}/")
+        assert "rita" in browser.post(form.url.join("login"), data={"key": key, "to": "/jobs"}).text
+        (session,) = browser.cookies.values()
+    return {"operator's key": key, "dashboard's cookie": session}
+
+
+def crawl_by_gossip(swarm: Deployment, worker: Worker, requester: Host) -> str:
     """Run a paid crawl, and return the address of the worker."""
     site = swarm.start_site()
     swarm.wait_for_gossip()
-    requester = swarm.internet.add_host("requester")
-    swarm.run(requester, "swarm", "login", swarm.login_url, "--key-file", swarm.add_requester("--allowance", "1eth"))
     table = swarm.directory / "shop.csv"
     options = ("--exclude", "/missing", "--reward", f"{REWARD}wei", "--budget", "0.1eth", "-o", table)
     swarm.run(requester, "swarm", "crawl", site, "-e", "title=h1::text", *options)

@@ -81,7 +81,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
         output = tmp_path / "rows.jsonl"
         command = ["swarm", "crawl", *(site.url for site in sites), "-e", "title=h1::text", "--require", "title"]
         command += ["--reward", f"{REWARD}wei", "--max-pages", "10000", "-o", str(output)]
-        login = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+        login = {"SWARM_URL": root.login_url, "SWARM_KEY": root.operator_key}
         crawl = scene.start("crawl", command, netns=server, env=login)
         job = until(lambda: root.api.call("GET", "/v1/jobs").ok()["items"], "the job")[0]["id"]
 

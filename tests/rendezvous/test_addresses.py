@@ -51,16 +51,16 @@ async def running(settings: RootSettings) -> AsyncIterator[Ready]:
 
 
 async def fetch_urls(url: str) -> tuple[str, ...]:
-    async with aiohttp.ClientSession() as http, http.get(f"{url}/settings") as response:
+    async with aiohttp.ClientSession() as http, http.get(f"{url}/settings", ssl=False) as response:
         return verify_settings(await response.read(), key_id=None)[0].swarm.doors
 
 
 async def test_shared_root_announces_its_new_addresses(host: Host, tmp_path: Path) -> None:
     async with running(RootSettings(data=tmp_path, p2p=False).with_sharing()) as ready:
-        assert (ready.door, ready.local_url) == (f"http://{host.ipv4}:{PORT}", f"http://127.0.0.1:{PORT}")
+        assert (ready.door, ready.local_url) == (f"https://{host.ipv4}:{PORT}", f"http://127.0.0.1:{PORT}")
         host.change_address()
         add_address(host, "fd00::7")
-        urls = (f"http://{host.ipv4}:{PORT}", f"http://[fd00::7]:{PORT}")
+        urls = (f"https://{host.ipv4}:{PORT}", f"https://[fd00::7]:{PORT}")
         while await fetch_urls(f"http://[::1]:{PORT}") != urls:  # noqa: ASYNC110 -- polled as a worker would
             await asyncio.sleep(0.1)
         assert await fetch_urls(urls[1]) == urls
@@ -103,12 +103,12 @@ def test_another_servers_socket_is_never_taken_for_the_roots() -> None:
 
 def test_sharing_uses_global_ipv6_only_with_tls(host: Host) -> None:
     add_address(host, "fd00::7")
-    plain, _ = claim_bind(RootSettings().with_sharing())
-    assert plain.extra_hosts == ("::1",)
-    assert list_peer_addresses(plain, 4001) == ("/ip4/0.0.0.0/tcp/4001", "/ip6/fd00::7/tcp/4001")
-    encrypted, _ = claim_bind(RootSettings(tls=True).with_sharing())
-    assert encrypted.extra_hosts == ("::",)
-    assert list_peer_addresses(encrypted, 4001) == ("/ip4/0.0.0.0/tcp/4001", "/ip6/::/tcp/4001")
+    default, _ = claim_bind(RootSettings().with_sharing())
+    assert default.extra_hosts == ("::1",)
+    assert list_peer_addresses(default, 4001) == ("/ip4/0.0.0.0/tcp/4001", "/ip6/fd00::7/tcp/4001")
+    explicit, _ = claim_bind(RootSettings(tls=True).with_sharing())
+    assert explicit.extra_hosts == ("::",)
+    assert list_peer_addresses(explicit, 4001) == ("/ip4/0.0.0.0/tcp/4001", "/ip6/::/tcp/4001")
 
 
 def test_ipv6_only_machine_can_share(host: Host) -> None:
@@ -117,7 +117,7 @@ def test_ipv6_only_machine_can_share(host: Host) -> None:
     with pytest.raises(ConfigurationError, match="only a global IPv6 address"):
         RootSettings().with_sharing()
     add_address(host, "fd00::7")
-    assert RootSettings().with_sharing().url == f"http://[fd00::7]:{PORT}"
+    assert RootSettings().with_sharing().url == f"https://[fd00::7]:{PORT}"
 
 
 def test_address_is_kept_when_a_vpn_takes_the_default_route(host: Host) -> None:

@@ -317,12 +317,11 @@ async def test_root_with_its_own_certificate_gives_out_its_key_id(tmp_path: Path
     assert f"swarm login '{profile.url}'" in added.err
 
 
-async def test_public_bind_without_tls_warns_and_requires_invite(tmp_path: Path) -> None:
+async def test_public_bind_is_encrypted_and_requires_an_invite(tmp_path: Path) -> None:
     result = await run(tmp_path, "run", "--data", str(tmp_path / "data"), "--bind", "192.0.2.1:8765", "--p2p", "off")
-    assert "door_without_tls" in result.err
-    assert "add --tls" in result.err
     assert "--bind" in result.err  # this machine doesn't have that address
-    assert RootSettings(bind=Bind(host="192.0.2.1", port=8765)).effective_admission == "invite"
+    settings = RootSettings(bind=Bind(host="192.0.2.1", port=8765))
+    assert (settings.url, settings.effective_admission) == ("https://192.0.2.1:8765", "invite")
 
 
 def test_a_root_on_loopback_requires_an_invite_by_default() -> None:
@@ -341,7 +340,8 @@ def test_a_root_on_loopback_requires_an_invite_by_default() -> None:
 )
 def test_local_urls_are_those_on_which_the_root_itself_listens(host: str, hosts: set[str]) -> None:
     settings = RootSettings(bind=Bind(host=host, port=8765), public_url="https://root.example")
-    assert settings.local_urls == {f"http://{name}:8765" for name in hosts}
+    schemes = ["http"] if settings.bind.is_loopback else ["http", "https"]
+    assert settings.local_urls == {f"{scheme}://{name}:8765" for scheme in schemes for name in hosts}
 
 
 def test_a_root_behind_a_reverse_proxy_does_not_advertise_its_loopback_node() -> None:
@@ -350,7 +350,7 @@ def test_a_root_behind_a_reverse_proxy_does_not_advertise_its_loopback_node() ->
 
 def test_sharing_listens_on_all_interfaces_and_keeps_an_explicit_url() -> None:
     shared = RootSettings(bind=Bind(host="127.0.0.1", port=9000), public_url="http://root.test:9000").with_sharing()
-    assert (str(shared.bind), shared.url) == ("0.0.0.0:9000", "http://root.test:9000")
+    assert (str(shared.bind), shared.url) == ("0.0.0.0:9000", "https://root.test:9000")
     assert shared.effective_admission == "invite"
 
 
@@ -423,7 +423,8 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
         (("run", "--bind", "nowhere"), 2, "127.0.0.1:8765"),
         (("run", "--tls-cert", "x.pem"), 2, "--tls-key"),
         (("run", "--tls", "--tls-cert", "x.pem", "--tls-key", "y.pem"), 2, "omit --tls"),
-        (("run", "--tls", "--public-url", "http://root.example"), 2, "https://"),
+        (("run", "--tls", "off", "--public-url", "http://root.example"), 2, "export SWARM_PLAIN_HTTP=on"),
+        (("run", "--trusted-proxy", "10.0.0.1", "--public-url", "http://root.example"), 2, "SWARM_PLAIN_HTTP=on"),
         (("run", "--allow", "0x" + "0" * 40), 2, "--admission allowlist"),
         (("run", "--admission", "closed"), 2, "invite"),
         (("keys", "list"), 2, "swarm-root init"),

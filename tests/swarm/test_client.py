@@ -44,7 +44,7 @@ def time() -> FakeClock:
 
 @pytest.fixture
 def client(api: FakeApi, time: FakeClock) -> Iterator[Client]:
-    with Client("http://root", KEY, transport=api.transport(), sleep=time.sleep, clock=lambda: time.now) as opened:
+    with Client("https://root", KEY, transport=api.transport(), sleep=time.sleep, clock=lambda: time.now) as opened:
         yield opened
 
 
@@ -124,7 +124,7 @@ def test_first_connection_error_is_not_retried(client: Client, api: FakeApi, tim
     with pytest.raises(ApiUnreachable) as caught:
         client.status()
 
-    assert caught.value.address == "http://root"
+    assert caught.value.address == "https://root"
     assert caught.value.hint is not None
     assert time.slept == []
 
@@ -159,7 +159,7 @@ def test_api_error_has_code_and_status(client: Client) -> None:
 def test_foreign_server_is_detected() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(404, html="<h1>nginx</h1>"))
 
-    with Client("http://root", KEY, transport=transport) as client, pytest.raises(ApiError) as caught:
+    with Client("https://root", KEY, transport=transport) as client, pytest.raises(ApiError) as caught:
         client.status()
 
     assert caught.value.code == "not_a_door"
@@ -169,7 +169,7 @@ def test_response_without_envelope_is_malformed() -> None:
     transport = httpx.MockTransport(lambda request: httpx.Response(200, json={"hello": 1}))
 
     with (
-        Client("http://root", KEY, transport=transport) as client,
+        Client("https://root", KEY, transport=transport) as client,
         pytest.raises(MalformedInput, match="not from a swarm root"),
     ):
         client.status()
@@ -240,7 +240,7 @@ def test_first_failed_download_ends_results(api: FakeApi) -> None:
         update(threading.get_ident())
         raise httpx.ConnectError("refused")
 
-    opened = Client("http://root", KEY, transport=api.transport(), sleep=sleep, clock=lambda: time.now)
+    opened = Client("https://root", KEY, transport=api.transport(), sleep=sleep, clock=lambda: time.now)
     job = opened.submit(pages(190)).job
     for number, task in enumerate(api.tasks):
         api.finish(task, {"title": f"page {number}"})
@@ -306,7 +306,7 @@ def fail_downloads(api: FakeApi, time: FakeClock, *, for_s: float) -> Client:
             return httpx.Response(503, json={"error": {"code": "ipfs_unavailable", "message": "the bucket is down"}})
         return transport.handle_request(request)
 
-    return Client("http://root", KEY, transport=httpx.MockTransport(handle), sleep=time.sleep, clock=lambda: time.now)
+    return Client("https://root", KEY, transport=httpx.MockTransport(handle), sleep=time.sleep, clock=lambda: time.now)
 
 
 @pytest.mark.parametrize("count", [1, 3])

@@ -26,7 +26,7 @@ function Invoke-InTemporary([string] $Program, [string[]] $Words) {
 
 function Get-Download([string] $Title, [string] $Path, [string] $Name, [string] $Hint) {
     Write-Host "Downloading $Title..."
-    switch (Invoke-InTemporary curl.exe '-fsSkg', '-o', $Name, ([Uri] "$root$Path").AbsoluteUri) {
+    switch (Invoke-InTemporary curl.exe '-fsSkg', '--tls-max', '1.2', '-o', $Name, ([Uri] "$root$Path").AbsoluteUri) {
         0 { [IO.Path]::Combine($temporary, $Name) }
         22 { throw "The root does not serve $Title. $Hint" }
         23 { throw "Cannot write to $directory. Free some disk space, and run the line again." }

@@ -10,7 +10,7 @@ import click
 
 from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
 from swarm.api.login import KEY_VARIABLE, URL_VARIABLE
-from swarm.api.profile import Profile, is_plain, profile_path, roots_path, write_profile
+from swarm.api.profile import Profile, profile_path, roots_path, write_profile
 from swarm.cli.base import print_warning
 from swarm.errors import ConfigurationError
 from swarm.process.command_line import Command
@@ -21,7 +21,7 @@ from swarm.process.command_line import Command
     short_help="Save a root's URL and your API key.",
     examples=[
         ("enter the key at a prompt", "swarm login https://root.example"),
-        ("log in to a root that runs with --tls", "swarm login 'https://203.0.113.7:8765#KEYID'"),
+        ("log in to a root that runs with --share", "swarm login 'https://203.0.113.7:8765#KEYID'"),
         (
             "log in to your own root on this machine",
             "swarm login http://127.0.0.1:8765 --key-file ~/.local/share/task-swarm/root/operator.key",
@@ -40,8 +40,6 @@ def login(url: str, key_file: str | None) -> None:
     with Client(url, key, roots_file=roots_path(os.environ)) as client:
         next(client.tasks(), None)  # raises if the root rejects the key
     path = write_profile(os.environ, Profile(url=url, key=key))
-    if is_plain(url):
-        print_warning("the API key is sent unencrypted; use HTTPS for a remote root")
     click.echo(f"logged in to {url}; credentials saved in {path}")
 
 

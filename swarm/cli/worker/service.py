@@ -20,6 +20,7 @@ from swarm.cli.worker.link import last_swarm
 from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
+from swarm.net.plain_http import PLAIN_HTTP_VARIABLE
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
 from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor
@@ -34,6 +35,7 @@ from swarm.worker.start import start
 KEPT_VARIABLES: Final = (
     *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*"),
     *("*_PROXY", "*_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"),
+    PLAIN_HTTP_VARIABLE,
     GPU_VARIABLE,
     *THREAD_VARIABLES,
 )

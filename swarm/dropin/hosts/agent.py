@@ -24,7 +24,7 @@ from swarm.dropin.hosts.workspace import PORT_FILE, locate_cache, open_workspace
 from swarm.process.platform import keep_freed_memory
 
 #: The URL that the root calls its own. Nothing has that name, so a worker's key can go only to its agent.
-ROOT_URL: Final = "http://root.invalid"
+ROOT_URL: Final = "https://root.invalid"
 _WORKER: Final = """import sys
 from swarm.process.platform import exit_with_parent
 exit_with_parent({pid})

@@ -7,6 +7,7 @@ import ipaddress
 from typing import Final
 from urllib.parse import urlsplit
 
+from swarm.api.address import is_https
 from swarm.api.client import ApiClient
 from swarm.process.lazy import import_exclusively
 from swarm.wire import Settings
@@ -60,5 +61,5 @@ def open_uploader(api: ApiClient) -> PutBlocks:
         timeout_s=UPLOAD_TIMEOUT_S,
         is_root=True,
         path=urlsplit(api.url).path,
-        key_id=api.trust.key_id,
+        key_id=api.trust.key_id if is_https(api.url) else None,
     )

@@ -7,7 +7,6 @@ import pytest
 from rendezvous.commands.display import RECONNECT_S, RootDisplay
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.root import Ready
 from swarm.process.screen import Screen
 from swarm.wire import Hello
 
@@ -56,12 +55,3 @@ def test_many_workers_share_a_sentence(world):
     for number in range(1000):
         world.poll(f"w{number}")
     assert world.news() == ["w0, w1, w2 and 997 more joined."]
-
-
-def test_the_warning_about_tls_follows_the_link(world):
-    assert world.display.describe({"event": "door_without_tls", "level": "warning", "bind": "B", "todo": "fix"}) is None
-    info = Ready(door="URL", peer_id=None, operator_key_file="FILE", join_link="LINK")
-    world.display.show_ready(info, link_hint=None, login_note=None)
-    assert world.stream.getvalue().endswith(
-        "'LINK' --accept-code\n\nwarning: Connections to B are not encrypted.\n  Fix\n"
-    )

@@ -42,12 +42,16 @@ def test_root_url_is_normalised(given: str, address: str) -> None:
         ("root.example", "is not a valid root URL"),
         ("https://root.example/join#inv.key", "a join link"),
         (f"https://root.example#{KEY_ID[:-3]}", "key ID .* is damaged"),
-        (f"http://root.example#{KEY_ID}", "only over HTTPS"),
     ],
 )
 def test_invalid_or_ambiguous_url_is_rejected(given: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         normalize_root_url(given)
+
+
+def test_key_id_implies_https_on_the_same_port() -> None:
+    assert normalize_root_url(f"http://root.example:8765#{KEY_ID}") == f"https://root.example:8765#{KEY_ID}"
+    assert normalize_root_url(f"http://root.example#{KEY_ID}") == f"https://root.example:80#{KEY_ID}"
 
 
 def test_url_with_backslash_does_not_match_another() -> None:

@@ -18,7 +18,7 @@ from swarm.api.session import run_session
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable, MalformedInput
-from swarm.net.certificates import describe_exposure, trust_certificates
+from swarm.net.certificates import trust_certificates
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.root_certificate import issue_certificate, trust_swarm_key
 from swarm.protocol.signing import JoinLink, format_join_link, parse_join_link, peer_id_from_seed
@@ -208,14 +208,13 @@ async def test_client_without_a_key_id_is_told_what_is_missing(tmp_path: Path) -
     async with open_root(create_context(SEED, tmp_path)) as root:
         with pytest.raises(ApiUnreachable) as caught:
             await trio.to_thread.run_sync(get_account, root.url)
-        assert "must end in #KEYID" in str(caught.value.hint)
+        assert f"swarm login '{root.url}#KEYID'" in str(caught.value.hint)
         assert root.requested_paths == []
 
 
-async def test_plain_url_of_a_root_with_tls_is_explained(tmp_path: Path) -> None:
+async def test_key_id_turns_a_plain_url_into_https(tmp_path: Path) -> None:
     async with open_root(create_context(SEED, tmp_path)) as root:
-        with pytest.raises(ApiUnreachable, match="if the root now runs with --tls"):
-            await trio.to_thread.run_sync(get_settings, root.url.replace("https:", "http:"))
+        await trio.to_thread.run_sync(get_settings, f"{root.url.replace('https:', 'http:')}#{KEY_ID}")
 
 
 async def test_client_fails_over_to_a_root_with_the_same_key_only(tmp_path: Path) -> None:
@@ -257,20 +256,6 @@ def test_certificate_is_stable_and_valid_at_any_time() -> None:
     assert (first.not_valid_before_utc.year, first.not_valid_after_utc.year) == (1970, 9999)
     (anchor,) = trust_swarm_key(KEY_ID).get_ca_certs()
     assert (anchor["notBefore"], anchor["notAfter"]) == ("Jan  1 00:00:00 1970 GMT", "Dec 31 23:59:59 9999 GMT")
-
-
-@pytest.mark.parametrize(
-    ("url", "is_exposed"),
-    [
-        ("http://192.88.99.5:8765/join#invite.key", True),
-        ("https://192.88.99.5:8765", False),
-        ("http://192.168.1.10:8765", False),
-        ("http://100.64.0.1:8765", False),
-        ("http://localhost:8765", False),
-    ],
-)
-def test_only_plain_http_on_a_public_address_is_exposed(url: str, is_exposed: bool) -> None:
-    assert (describe_exposure(url) is not None) == is_exposed
 
 
 def test_url_with_a_key_id_is_a_link_without_an_invite() -> None:

@@ -221,8 +221,9 @@ def test_https_to_plain_server_suggests_http(swarm: Swarm, url: str, monkeypatch
     assert result.err == f"error: {https}: the server uses plain HTTP, not HTTPS\n       try {url}\n"
 
 
-def test_remote_http_hint_includes_warning() -> None:
+def test_remote_http_hint_names_the_opt_out() -> None:
     assert "is not encrypted" in plain_hint("https://root.example:8765/x")
+    assert plain_hint("https://root.example:8765/x").endswith("\nexport SWARM_PLAIN_HTTP=on")
 
 
 def test_logout_is_suggested_and_removes_profile(swarm: Swarm, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -169,6 +169,7 @@ def test_open_admission_is_a_warning_only_on_a_public_url(doctor: Doctor, monkey
     with _serve(_settings()) as url:
         assert not [line for line in doctor(url)[1] if "admission" in line]
         monkeypatch.setenv("http_proxy", url)  # gives the server a public name without DNS
+        monkeypatch.setenv("SWARM_PLAIN_HTTP", "on")
         code, lines = doctor("http://root.test")
     assert code == 0
     assert _line(lines, "admission").startswith("! warning")

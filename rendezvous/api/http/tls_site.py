@@ -1,0 +1,111 @@
+"""A port that takes both HTTPS and plain HTTP. Plain HTTP is served on loopback, and redirected from anywhere else."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import ssl
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import urlsplit
+
+from aiohttp import web
+from aiohttp.typedefs import Handler
+
+from rendezvous.api.http.envelope import error_response
+from swarm.model import Refusal, RefusalCode
+from swarm.net.plain_http import to_https
+from swarm.urls.canonical import is_this_machine
+
+#: The first byte that a TLS client sends. No HTTP method starts with it.
+_HANDSHAKE: Final = b"\x16"
+#: The time that a client has to send that byte. The event loop allows as long for the handshake.
+_FIRST_BYTE_TIMEOUT_S: Final = 60.0
+#: The pause after a failure to accept, as when the process is out of file descriptors.
+_ACCEPT_RETRY_S: Final = 0.1
+
+
+class TlsSite(web.BaseSite):
+    """A site on a bound socket, which it takes over. It starts TLS for the clients that begin with a handshake."""
+
+    def __init__(self, runner: web.BaseRunner, listener: socket.socket, tls: ssl.SSLContext, *, backlog: int) -> None:
+        super().__init__(runner, ssl_context=tls, backlog=backlog)
+        self._listener = listener
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    @property
+    def name(self) -> str:
+        return str(self._listener.getsockname())
+
+    async def start(self) -> None:
+        """Start accepting connections."""
+        await super().start()
+        self._listener.setblocking(False)
+        self._listener.listen(self._backlog)
+        self._keep(asyncio.create_task(self._accept()))
+
+    async def stop(self) -> None:
+        """Stop accepting connections, and close those that have not reached the server."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        self._listener.close()
+        await super().stop()
+
+    def _keep(self, task: asyncio.Task[None]) -> None:
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _accept(self) -> None:
+        while True:
+            try:
+                connection, _ = self._listener.accept()
+            except BlockingIOError:
+                await _wait_until_readable(self._listener)
+            except OSError:
+                await asyncio.sleep(_ACCEPT_RETRY_S)
+            else:
+                self._keep(asyncio.create_task(self._hand_over(connection)))
+                await asyncio.sleep(0)
+
+    async def _hand_over(self, connection: socket.socket) -> None:
+        server = self._runner.server
+        assert server is not None  # noqa: S101 -- the base class has checked it
+        with contextlib.suppress(OSError), contextlib.ExitStack() as cleanup:  # the client left, or refused the root
+            cleanup.enter_context(connection)
+            connection.setblocking(False)
+            async with asyncio.timeout(_FIRST_BYTE_TIMEOUT_S):
+                await _wait_until_readable(connection)
+            tls = self._ssl_context if connection.recv(1, socket.MSG_PEEK) == _HANDSHAKE else None
+            cleanup.pop_all()
+            await asyncio.get_running_loop().connect_accepted_socket(server, connection, ssl=tls)
+
+
+async def _wait_until_readable(sock: socket.socket) -> None:
+    loop = asyncio.get_running_loop()
+    readable = asyncio.Event()
+    loop.add_reader(sock.fileno(), readable.set)
+    try:
+        await readable.wait()
+    finally:
+        loop.remove_reader(sock.fileno())
+
+
+@web.middleware
+async def redirect_to_https(request: web.Request, handler: Handler) -> web.StreamResponse:
+    """Redirect a plain request unless it stays on loopback. Behind a tunnel, only its ``Host`` shows that."""
+    if request.secure:
+        return await handler(request)
+    try:
+        host = urlsplit(f"http://{request.host}").hostname or ""
+        url = to_https(f"http://{request.host}")
+    except ValueError:
+        return error_response(Refusal(RefusalCode.BAD_REQUEST, "invalid Host header"))
+    if is_this_machine(request.remote or "") and is_this_machine(host):
+        return await handler(request)
+    refusal = Refusal(RefusalCode.BAD_REQUEST, f"this root takes plain HTTP only on loopback; use {url}")
+    response = error_response(refusal, headers={"Location": f"{url}{request.rel_url}"})
+    response.set_status(HTTPStatus.TEMPORARY_REDIRECT)
+    response.force_close()
+    return response
