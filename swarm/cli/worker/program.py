@@ -11,6 +11,7 @@ import difflib
 import json
 import os
 import pkgutil
+import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
@@ -21,6 +22,7 @@ from swarm import __version__
 from swarm.cli.worker.options import data_option, describe_options, has_default_data, load_settings
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
+from swarm.process.arguments import hide_arguments
 from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
@@ -43,6 +45,8 @@ EXIT_CODES: Final = {
     EXIT_LOCKED: "Another process is using the data directory.",
 }
 
+#: The invite in a join link. It is followed by a dot and the key ID, unless the link was shortened.
+_INVITE: Final = re.compile(rb"(?<=/join#)[\w-]+")
 #: Implemented in ``swarm.cli.worker.money``, which is imported only to run one of them.
 MONEY_COMMANDS: Final = {
     "wallet": "Show this worker's balance and unpaid earnings.",
@@ -302,6 +306,7 @@ def exit_code(error: SwarmError) -> int:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
     if arguments is None:
+        hide_arguments(_INVITE)
         fork_if_init()
         configure_process(supports_windows=True)
     args = list(sys.argv[1:] if arguments is None else arguments)
