@@ -1,4 +1,5 @@
 # Stores results in Kubo. Its gateway serves them at http://127.0.0.1:8080/ipfs/CID.
+# The node has no peers. Without --offline, every result is public, and the root refuses private jobs.
 #
 #   docker compose -f deploy/compose.yaml -f deploy/compose.kubo.yaml up
 services:
@@ -9,7 +10,7 @@ services:
 
   kubo:
     image: ipfs/kubo:v0.40.1
-    command: [daemon, --migrate=true, --enable-gc]
+    command: [daemon, --migrate=true, --enable-gc, --offline]
     ports: ["127.0.0.1:8080:8080"]
     volumes: ["kubo:/data/ipfs"]
     healthcheck: {test: [CMD, ipfs, --api, /ip4/127.0.0.1/tcp/5001, id], interval: 5s}

@@ -348,7 +348,7 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     examples=[
         ("invite one worker; valid for a week", "swarm-root invite"),
         ("invite 50 workers; valid for a day", "swarm-root invite --uses 50 --expires-in 1d"),
-        ("invite a worker that may run --trusted-only jobs", "swarm-root invite --trusted"),
+        ("invite a worker that may run jobs with credentials", "swarm-root invite --trusted"),
     ],
 )
 @options("data", "ledger")
@@ -364,7 +364,7 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
 @click.option(
     "--trusted",
     is_flag=True,
-    help="Trust the one worker that uses the link to run --trusted-only jobs and to settle spot checks.",
+    help="Trust the one worker that uses the link to run private jobs and to settle spot checks.",
 )
 def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, trusted: bool = False) -> None:
     """Create a join link for workers.

@@ -329,13 +329,20 @@ async def _open_store(stack: contextlib.AsyncExitStack, start: _StartUp, ledger:
         open_configured_store(start.settings, start.directory, ledger.reader, inline=inline_manifests(ledger))
     )
     store = await stack.enter_async_context(free_when_full(store, partial(collect_from, store, ledger.reader)))
+    if isinstance(store, KuboStore):
+        await store.check_access(ledger.store_access)
     if start.peer is not None:
-        store.recover = LostBlocks(store, start.peer.find_blocks).recover
+        store.recover = LostBlocks(store, start.peer.find_blocks, may_save=partial(_may_save_any_block, ledger)).recover
     start.identity = attrs.evolve(start.identity, stores=await store.peer_ids())
     await register_root(ledger, start.identity, has_peer=start.peer is not None, bucket=start.settings.store)
     if isinstance(store, S3Store):  # registering has shown that no running root uses another store
         await store.prepare(start.directory, ledger.reader)
     return store
+
+
+async def _may_save_any_block(ledger: Ledger) -> bool:
+    """Return False if a block of an unknown job may be private, and the store would publish it."""
+    return not (ledger.store_access.is_public and await ledger.read(lambda reader: reader.has_trusted_only_jobs()))
 
 
 async def _open_api_server(
@@ -414,6 +421,8 @@ async def _start_services(
         stack.enter_context(wake_on_completion(server.ledger, completed))
         kubo = (*start.identity.stores, settings.ipfs)[0]
         services.append(copy_manifests(server.ledger, server.store, completed, file=directory.copies, kubo=kubo))
+    if isinstance(server.store, KuboStore):
+        services.append(server.store.watch_access(server.ledger.store_access))
     services.append(server.money.run())
     announcer, woken = None, asyncio.Event()
     if start.peer is not None:

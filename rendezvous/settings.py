@@ -281,7 +281,8 @@ class RootSettings:
         metavar="URL",
     )
     ipfs: str | None = setting(
-        "multiaddr of a Kubo RPC API that stores results instead of the data directory",
+        "multiaddr of a Kubo RPC API that stores results instead of the data directory; results are public unless Kubo "
+        "is closed, as with ipfs daemon --offline",
         default=None,
         parse=text,
         metavar="MULTIADDR",
@@ -439,7 +440,7 @@ class RootSettings:
         secret=True,
     )
     trusted_worker: tuple[str, ...] = setting(
-        "Ethereum address of a worker that may run --trusted-only jobs and settle spot checks; can be repeated",
+        "Ethereum address of a worker that may run private jobs and settle spot checks; can be repeated",
         parse=_address,
         metavar="ADDRESS",
         many=True,

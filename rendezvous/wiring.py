@@ -37,6 +37,7 @@ from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
 from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics
+from rendezvous.api.operator.trust import update_trust_alerts
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer, get_no_price
@@ -446,6 +447,7 @@ async def save_workers_periodically(server: ApiServer) -> None:
         await update_fault_alerts(server)
         await save_workers(server)
         await sync_trusted_workers(server)
+        await update_trust_alerts(server)
         server.fleet.evict_silent()
         server.polls.evict_stale()
 

@@ -165,6 +165,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         acceptance: AcceptedBy | None = None,
         on_progress: Callable[[int], None] | None = None,
         trusted_only: bool = False,
+        trust_all_workers: bool = False,
         with_task_ids: bool = True,
     ) -> Receipt:
         """Submit any number of tasks as one job, splitting them across requests as needed.
@@ -186,8 +187,9 @@ class Client(ScheduleCalls, OpenJobCalls):
                 ``repair`` the selector and the rows. With ``repair``, following the job yields results only at its end.
             acceptance: ``trust`` (the default), or ``spot-check`` to verify a sample of results before accepting them.
             on_progress: Called after each request with the number of tasks submitted so far.
-            trusted_only: Give the job, and its credentials, only to workers that the operator trusts. This also applies
-                to tasks added later.
+            trusted_only: Give the job only to workers that the operator trusts. This also applies to tasks added later.
+                Request options with credentials imply it.
+            trust_all_workers: Give the credentials in these tasks to any worker, unless the job is ``trusted_only``.
             with_task_ids: List the task IDs in the receipt. Without them, memory does not grow with the job.
 
         Returns:
@@ -201,7 +203,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         token = token or uuid.uuid4().hex
         ids: list[TaskId] = []
         warnings: dict[str, None] = {}
-        common = common_fields(request=request, trusted_only=trusted_only)
+        common = common_fields(request=request, trusted_only=trusted_only, trust_all_workers=trust_all_workers)
         created = submitted = 0
         job_fields = new_job_fields(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance

@@ -45,7 +45,6 @@ from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.web.agent import trusted_cas
 from swarm.wire import JobView, NewTask
-from swarm.wire.base import EXPOSURE_WARNING
 
 START_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.01
@@ -158,7 +157,6 @@ class LocalClient(Client):
     Args:
         programs: The processes to stop on close.
         join_link: The link for other machines, or None if there are no workers.
-        is_shared: Whether other machines can join.
         root: The connection that keeps the root running.
         worker_log: The log of the first worker, which is configured like the others.
         directory: The swarm's data directory, if it is not the default one.
@@ -171,13 +169,11 @@ class LocalClient(Client):
         programs: ChildProcesses,
         join_link: str | None,
         *,
-        is_shared: bool = True,
         root: _Root | None = None,
         worker_log: Path | None = None,
         directory: Path | None = None,
     ) -> None:
         super().__init__(url, key)
-        self._is_shared = is_shared
         self._programs = programs
         self.join_link = join_link
         self._root = root
@@ -188,14 +184,12 @@ class LocalClient(Client):
         self._is_for_pools = False
 
     def submit(self, tasks: Iterable[NewTask], **options: Any) -> Receipt:
-        """Submit tasks. Their credentials stay on this machine unless the swarm is shared."""
+        """Submit tasks, and let this client's workers run their job."""
         receipt = super().submit(tasks, **options)
         if self.join_link is not None and not self._is_owner.get(receipt.job):
             self._claim(receipt.job)
             receipt = attrs.evolve(receipt, warnings=(*self._list_skipped_plugins(), *receipt.warnings))
-        if self._is_shared:
-            return receipt
-        return attrs.evolve(receipt, warnings=tuple(text for text in receipt.warnings if text != EXPOSURE_WARNING))
+        return receipt
 
     def job(self, job: JobId) -> JobView:
         """Return a job's status, and resume the job if this client has workers.
@@ -422,7 +416,6 @@ def _join(settings: LocalSettings, directory: Path, environment: dict[str, str])
             Path(info["operator_key_file"]).read_text().strip(),
             programs,
             info["join_link"] if workers else None,
-            is_shared=settings.share,
             root=root,
             worker_log=homes[0].with_suffix(".log") if homes else None,
             directory=directory,

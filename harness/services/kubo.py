@@ -92,13 +92,13 @@ class Kubo:
         key = base64.b32encode(SHA2_256 + parse_cid(cid).digest).decode().rstrip("=")
         return self.repository / "blocks" / key[-3:-1] / f"{key}.data"
 
-    def start(self) -> None:
+    def start(self, *options: str) -> None:
         """Start the daemon and wait until its RPC responds."""
         address = self.repository / "api"
         address.unlink(missing_ok=True)  # a killed daemon leaves a stale one
         with (self.repository / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                tied([find_kubo(), "daemon", "--migrate=false"]),
+                tied([find_kubo(), "daemon", "--migrate=false", *options]),
                 env=self._environment(),
                 stdin=subprocess.DEVNULL,
                 stdout=log,

@@ -56,6 +56,8 @@ INTAKE_STALLED: Final = "intake_waits"
 STORE_FULL: Final = "store_full"
 STORE_UNAVAILABLE: Final = "ipfs_unavailable"
 LEDGER_UNAVAILABLE: Final = "ledger_unavailable"
+#: Raised by ``rendezvous.api.operator.trust``.
+PRIVATE_JOB_WAITS: Final = "private_job_waits"
 #: Raised by ``rendezvous.schedules.runner``.
 SCHEDULE_FAILED: Final = "schedule_failed"
 #: Raised by ``rendezvous.schedules.deliveries``.
@@ -82,6 +84,7 @@ CLUSTER_WIDE_ALERTS: Final = frozenset(
         DROPPED,
         UNSAFE_REPLICATION,
         FUNCTION_FAILS,
+        PRIVATE_JOB_WAITS,
         RefusalCode.WORKER_STALLED.value,
     }
     | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE, RECOVERY_WAITS, RECOVERY_EXCESS, RECOVERY_UNKNOWN}

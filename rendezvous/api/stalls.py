@@ -7,7 +7,7 @@ from itertools import islice
 from typing import Final
 
 from rendezvous.alerts.watch import LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE
-from rendezvous.api.operator.trust import describe_trust_stall, lacks_trusted_worker
+from rendezvous.api.operator.trust import find_trust_stall
 from rendezvous.api.operator.workers import id_of, sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.worker import Worker
@@ -55,8 +55,9 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
     if why := await server.ledger.read(lambda reader: reader.find_import_pause(job.id), brief=True):
         hint = f"to run it as it is, the operator can use: swarm resume {job.id}"
         return (*stalls, Stall(code="import_paused", message=to_line(f"the job is paused: {why}"), hint=hint))
-    if job.trusted_only and job.counts.get(Status.PENDING) and await lacks_trusted_worker(server, job.id):
-        return (*stalls, describe_trust_stall("this job"))
+    may_lack_trust = job.trusted_only and job.counts.get(Status.PENDING)
+    if may_lack_trust and (wait := await find_trust_stall(server, job.id, name="this job")):
+        return (*stalls, wait)
     if _may_be_held(server, job) and (hold := await server.ledger.read(partial(read_funding_stall, server, job=job))):
         return (*stalls, hold)
     return stalls

@@ -46,7 +46,7 @@ def list_invites(settings: RootSettings) -> None:
 def revoke_trust(settings: RootSettings, target: str, why: str) -> None:
     """Revoke a trusted invite, whether or not it was used.
 
-    Its worker stays in the swarm, but loses its tasks of --trusted-only jobs.
+    Its worker stays in the swarm, but loses its tasks of private jobs.
     """
     from rendezvous.ledger.trust import RevokeTrust
     from rendezvous.wiring import OPERATOR

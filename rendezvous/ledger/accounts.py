@@ -15,7 +15,7 @@ from rendezvous.ledger.models.rows import WorkerRow
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
-from rendezvous.ledger.trust import delete_trust, redeem_trusted_invite
+from rendezvous.ledger.trust import delete_trust, redeem_trusted_invite, trust_local_worker
 from swarm.formatting.counts import number_of
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
 from swarm.wire import encode
@@ -116,6 +116,8 @@ def enrol(tx: Transaction, op: Enrol) -> Refusal | None:
         )
     if op.invite_digest is not None and not _redeem_invite(tx, op.invite_digest, op.worker, is_trusted=op.is_trusted):
         return Refusal(RefusalCode.INVITE_INVALID, "the invite is unknown, expired or used up: ask for a new join link")
+    if op.is_local:
+        trust_local_worker(tx, address)
     tx.db.run(BIND, payout=op.payout, peer_id=op.peer_id, n=tx.worker(op.worker).n)
     _replace_key(tx, op.key_digest, Role.WORKER, address, instance=op.worker.instance, payout=op.payout)
     return None

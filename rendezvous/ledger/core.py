@@ -217,6 +217,7 @@ class LedgerCore:
         self._connection: Final = open_writer(engine)
         self._settings: Final = settings or LedgerSettings()
         self.programs: Final = self._settings.programs
+        self.store_access: Final = self._settings.store_access
         self._rng: Final = rng or random.Random()  # noqa: S311 -- used only for jitter
         self._shared_limiter: Final = shared_limiter
         self._fleet = LiveWorkers(self._settings.tier_shares, self.programs)

@@ -55,6 +55,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from rendezvous.ledger.timeline import Mark
+from rendezvous.policy.privacy import StoreAccess
 from rendezvous.policy.programs import LocalPrograms
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
@@ -142,6 +143,11 @@ class Ledger:
     def programs(self) -> LocalPrograms:
         """The programs that share a local swarm."""
         return self._core.programs
+
+    @property
+    def store_access(self) -> StoreAccess:
+        """Whether outsiders can read the root's store."""
+        return self._core.store_access
 
     def now(self) -> float:
         """Return the ledger time in Unix seconds. It jumps when the wall clock does, and the stored timers with it."""

@@ -9,6 +9,7 @@ import attrs
 from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
+from rendezvous.policy.privacy import StoreAccess
 from rendezvous.policy.programs import LocalPrograms
 from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
 from rendezvous.policy.recovery import RecoveryWaits
@@ -41,6 +42,7 @@ class LedgerSettings:
         trusted_workers: the addresses of the workers that are trusted without an invite (see ``ledger.trust``).
         recovery_waits: the length of a recovery's grace period.
         programs: the programs that share a local swarm.
+        store_access: whether outsiders can read the results. If they can, no private task is accepted or granted.
         agent: the root's User-Agent, which workers send for tasks that share cookies.
     """
 
@@ -61,6 +63,7 @@ class LedgerSettings:
     trusted_workers: frozenset[Address] = frozenset()
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
     programs: LocalPrograms = attrs.field(factory=LocalPrograms, eq=False)
+    store_access: StoreAccess = attrs.field(factory=StoreAccess, eq=False)
     agent: str | None = None
 
     def list_trusted(self) -> frozenset[Address]:

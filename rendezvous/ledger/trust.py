@@ -1,12 +1,13 @@
 """Invites that make a worker trusted, and the withdrawal of that trust.
 
-A worker is trusted if its address is in ``--trusted-worker`` or has used such an invite. The scheduler grants tasks
-that require trust only to those workers, and this module ends their leases when the trust ends. Everything else that
-gives a worker a job's secrets needs a lease.
+A worker is trusted if its address is in ``--trusted-worker`` or has used such an invite. A worker of the root's own
+user is recorded as if it had used one. The scheduler grants tasks that require trust only to those workers, and this
+module ends their leases when the trust ends. Everything else that gives a worker a job's secrets needs a lease.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
 from typing import Final
 
@@ -22,6 +23,9 @@ from swarm.model import Actor, Address
 _ID_BYTES: Final = 4
 
 _INSERT: Final = Sql("INSERT INTO trusted_invites (digest, expires_at) VALUES (:digest, :expires_at)")
+_INSERT_USED: Final = Sql("""
+    INSERT INTO trusted_invites (digest, expires_at, address) VALUES (:digest, :now, :address) ON CONFLICT DO NOTHING
+""")
 #: The same worker may repeat its enrolment, because the first response may have been lost.
 _REDEEM: Final = Sql("""
     UPDATE trusted_invites SET address = :address
@@ -79,6 +83,14 @@ def redeem_trusted_invite(tx: Transaction, digest: bytes, address: Address) -> b
     """Make a worker trusted. Return False if the invite is invalid."""
     tx.rule_cache.clear_trusted()
     return bool(tx.db.run(_REDEEM, digest=digest, address=address, now=tx.now))
+
+
+def trust_local_worker(tx: Transaction, address: Address) -> None:
+    """Make a worker of the root's own user trusted, until the operator revokes that like any invite."""
+    digest = hashlib.sha256(f"local worker {address}".encode()).digest()
+    if tx.db.run(_INSERT_USED, digest=digest, now=tx.now, address=address):
+        log_action(tx, who=address, action="became trusted", subject=address, why="it runs as the root's user")
+    tx.rule_cache.clear_trusted()
 
 
 def revoke_trust(tx: Transaction, op: RevokeTrust) -> TrustedInvite | None:

@@ -35,7 +35,7 @@ async def stay_connected(peer: PeerThread, identify: Callable[[], Awaitable[tupl
             is_connected = await peer.connect(peer_id, addresses)
             if is_connected and not was_connected:
                 log.info("kubo_connected", peer=peer_id)
-            elif is_connected != was_connected:
+            elif is_connected != was_connected and addresses:  # an offline node has none
                 log.warning("kubo_not_connected", peer=peer_id, addrs=addresses, hint=_HINT)
             was_connected = is_connected
         await asyncio.sleep(CHECK_INTERVAL_S)

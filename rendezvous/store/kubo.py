@@ -14,6 +14,8 @@ import msgspec
 import structlog
 
 from rendezvous.http_client import open_session
+from rendezvous.policy.privacy import StoreAccess
+from rendezvous.store.kubo_access import check_access, watch_access
 from rendezvous.store.kubo_batch import Batch
 from rendezvous.store.kubo_client import KuboClient
 from rendezvous.store.kubo_sweep import REMOVE_TIMEOUT_S, sweep_pins
@@ -133,6 +135,14 @@ class KuboStore(RootStore):
         """Raise ``IpfsUnreachable`` unless Kubo responds."""
         if "Version" not in await self._client.call("version"):
             raise IpfsUnreachable(self._client.address, "another kind of server is listening at this address")
+
+    async def check_access(self, access: StoreAccess) -> None:
+        """Record whether other IPFS peers can read this store, or raise ``IpfsUnreachable``."""
+        await check_access(self._client, access)
+
+    async def watch_access(self, access: StoreAccess) -> None:
+        """Keep that record current until cancelled."""
+        await watch_access(self._client, access)
 
     async def unreachable_reason(self) -> str | None:
         try:

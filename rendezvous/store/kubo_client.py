@@ -162,7 +162,7 @@ class KuboClient:
             timeout = aiohttp.ClientTimeout(connect=timeout.total, sock_read=timeout.total)
         try:
             async with self._session.post(
-                f"{self._url}/api/v0/{command}", params={**options, "offline": "true"}, data=form, timeout=timeout
+                f"{self._url}/api/v0/{command}", params={"offline": "true", **options}, data=form, timeout=timeout
             ) as response:
                 if response.status != 200:
                     body = await self._read_body(response)

@@ -27,12 +27,17 @@ MISS_TTL_S: Final = 10.0
 MAX_MISSES: Final = 10_000
 
 
+async def _always() -> bool:
+    return True
+
+
 class LostBlocks:
     """Block recovery for one store.
 
     Args:
         store: The store to repair.
         find: A callback that fetches and verifies blocks from peers.
+        may_save: A callback that returns whether recovered blocks may be stored again.
         clock: A monotonic clock.
     """
 
@@ -41,10 +46,12 @@ class LostBlocks:
         store: RootStore,
         find: Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]],
         *,
+        may_save: Callable[[], Awaitable[bool]] = _always,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._store = store
         self._find = find
+        self._may_save = may_save
         self._clock = clock
         self._search_slots = asyncio.Semaphore(MAX_CONCURRENT_SEARCHES)
         self._misses: FIFOCache[Cid, float] = FIFOCache(MAX_MISSES)
@@ -58,7 +65,7 @@ class LostBlocks:
                 return local
             recovered = await self._find(missing)
             self._record_misses([cid for cid in missing if cid not in recovered])
-            if recovered:
+            if recovered and await self._may_save():
                 await self._save(recovered)
             return {**local, **recovered}
 

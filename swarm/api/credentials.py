@@ -34,6 +34,7 @@ class Membership(Response, frozen=True):
         payout: The address that receives rewards, or None for the worker's own.
         url: The root URL that issued the key. None in files that earlier releases stored.
         trusted_invite: The hash of the trusted invite that the worker enrolled with, if any.
+        is_trust_settled: False in files stored before 0.8.0, when a proof of being the root's user conferred no trust.
     """
 
     key_id: str
@@ -42,6 +43,7 @@ class Membership(Response, frozen=True):
     payout: str | None = None
     url: str | None = None
     trusted_invite: str | None = None
+    is_trust_settled: bool = False
 
 
 def read_membership(directory: Path) -> Membership | None:

@@ -71,6 +71,8 @@ MAX_DELAY_S: Final = 15.0
 #: The cap on a retry delay that the root requests.
 MAX_RETRY_AFTER_S: Final = 300.0
 MAX_ENROL_ATTEMPTS: Final = 3
+#: A root caches its settings, and the challenge in them, for about this long.
+NEW_CHALLENGE_WAIT_S: Final = 1.0
 #: A lost machine does not reject connections, so the next URL is tried after this long instead of after a timeout.
 NEXT_URL_DELAY_S: Final = 1.0
 
@@ -429,10 +431,21 @@ class ApiMember:
                     self._roots.issuer = url
                     moved = msgspec.structs.replace(member, url=url)
                     await trio.to_thread.run_sync(save_membership, self._directory, moved)
+                if not member.is_trust_settled:
+                    await self._claim_local_trust(url)
                 return
             log.warning(
                 "door_not_named", url=url, instead="enrolling there, because the saved key belongs to other URLs"
             )
+        await self._enrol_and_save(url)
+
+    async def _claim_local_trust(self, url: str) -> None:
+        """Enrol again with the local proof. If the worker is not the root's user, its saved key stays valid."""
+        if self._needs_local_proof(url) and self._roots.is_trusted(url):
+            with contextlib.suppress(ApiError):
+                await self._enrol_and_save(url)
+
+    async def _enrol_and_save(self, url: str) -> None:
         url = await self._choose_enrolment_url(url)
         for attempt in range(MAX_ENROL_ATTEMPTS):
             try:
@@ -443,6 +456,8 @@ class ApiMember:
                     exc.hint = _INVITE_HINT
                 if exc.code not in _STALE_CHALLENGE_CODES or attempt == MAX_ENROL_ATTEMPTS - 1:
                     raise
+                if exc.code == RefusalCode.CHALLENGE_USED:
+                    await trio.sleep(NEW_CHALLENGE_WAIT_S)
                 await self.fetch_settings()
         self.api_key, self._key_is_fresh = enrolled.api_key, True
         self.url = self._roots.issuer = url
@@ -452,7 +467,8 @@ class ApiMember:
             api_key=enrolled.api_key,
             payout=self._payout,
             url=url,
-            trusted_invite=trusted_invite,
+            trusted_invite=_hash_trusted_invite(self._link.invite),
+            is_trust_settled=True,
         )
         await trio.to_thread.run_sync(save_membership, self._directory, membership)
         log.info("worker_enrolled", worker=enrolled.address, payout=enrolled.payout, network=membership.network_id)
@@ -486,8 +502,7 @@ class ApiMember:
         return self._decode(body, Enrolled)
 
     def _needs_local_proof(self, url: str) -> bool:
-        is_invite_missing = self.settings.swarm.admission == "invite" and not self._link.invite
-        return is_invite_missing and is_this_machine(urlsplit(url).hostname or "")
+        return not self._link.invite and is_this_machine(urlsplit(url).hostname or "")
 
     async def _choose_enrolment_url(self, url: str) -> str:
         """Return the URL that the local proof covers, and that receives the API key from then on.

@@ -63,7 +63,7 @@ class ScheduleCalls:
                 ``postgresql://HOST/DATABASE`` that the operator allows. ``{date}`` or ``{time}`` in a file name gives
                 each run its own file. Pass a ``ScheduleOutput`` to choose the format or table.
             job_options: ``job_name``, and these arguments of ``submit``: ``budget_wei``, ``settle``, ``crawl``,
-                ``request``, ``on_drop``, ``acceptance`` and ``trusted_only``.
+                ``request``, ``on_drop``, ``acceptance``, ``trusted_only`` and ``trust_all_workers``.
 
         Returns:
             The new schedule.
@@ -174,12 +174,13 @@ def _build_submissions(
     on_drop: OnDrop | None = None,
     acceptance: AcceptedBy | None = None,
     trusted_only: bool = False,
+    trust_all_workers: bool = False,
 ) -> list[dict[str, Any]]:
     """Split a run into submissions. The first one creates the job."""
     job_fields = new_job_fields(
         name=job_name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
     )
-    common = common_fields(request=request, trusted_only=trusted_only)
+    common = common_fields(request=request, trusted_only=trusted_only, trust_all_workers=trust_all_workers)
     parts = [
         {"tasks": chunk, **(job_fields if number == 0 else {}), **common} for number, chunk in enumerate(chunks(tasks))
     ]

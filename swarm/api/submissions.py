@@ -49,9 +49,10 @@ def new_job_fields(
     return {key: value for key, value in fields.items() if value}
 
 
-def common_fields(*, request: RequestOptions | None, trusted_only: bool) -> dict[str, Any]:
+def common_fields(*, request: RequestOptions | None, trusted_only: bool, trust_all_workers: bool) -> dict[str, Any]:
     """Return the fields that every submission of a job repeats. Idempotency keys depend on their encoding."""
-    return {key: value for key, value in {"request": request, "trusted_only": trusted_only}.items() if value}
+    fields = {"request": request, "trusted_only": trusted_only, "trust_all_workers": trust_all_workers}
+    return {key: value for key, value in fields.items() if value}
 
 
 def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:

@@ -29,7 +29,13 @@ TRUSTED_ONLY: Final = Option(
     "trusted-only",
     Kind.FLAG,
     Part.JOB,
-    "Give the job and its credentials only to workers that the operator trusts.",
+    "Give the job only to workers that the operator trusts. A cookie, login or other credential implies this.",
+)
+TRUST_ALL_WORKERS: Final = Option(
+    "trust-all-workers",
+    Kind.FLAG,
+    Part.JOB,
+    "Give the job's credentials to any worker, and treat its results like those of any other job.",
 )
 ACCEPTANCE: Final = Option(
     "acceptance",

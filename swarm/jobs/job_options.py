@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import msgspec
 
-from swarm.jobs.common_options import ACCEPTANCE, BUDGET, LABEL, NAME, REWARD, SETTLE, TRUSTED_ONLY
+from swarm.jobs.common_options import ACCEPTANCE, BUDGET, LABEL, NAME, REWARD, SETTLE, TRUST_ALL_WORKERS, TRUSTED_ONLY
 from swarm.jobs.option_types import Option
 from swarm.jobs.validation import Interface, InvalidOption, is_set, parse_option, spell_option
 
@@ -22,6 +22,7 @@ _DECLARATIONS: Final[Mapping[str, Option]] = {
     "name": NAME,
     "labels": LABEL,
     "trusted_only": TRUSTED_ONLY,
+    "trust_all_workers": TRUST_ALL_WORKERS,
     "acceptance": ACCEPTANCE,
     "reward_wei": REWARD,
     "budget_wei": BUDGET,
@@ -41,6 +42,7 @@ class JobOptions:
     name: str | None = None
     labels: tuple[str, ...] = ()
     trusted_only: bool = False
+    trust_all_workers: bool = False
     acceptance: AcceptedBy | None = None
     reward_wei: int = 0
     budget_wei: int | None = None
@@ -107,6 +109,7 @@ class JobOptions:
             name=name and name[:MAX_NAME_CHARS],
             acceptance=self.acceptance,
             trusted_only=self.trusted_only,
+            trust_all_workers=self.trust_all_workers,
             budget_wei=None if self.budget_wei is None else str(self.budget_wei),
             settle=self.settle,
         )

@@ -18,7 +18,6 @@ from swarm.jobs.locks import hold_lock
 from swarm.model import JobId
 from swarm.net.interruption import Interruption, ThreadGroup, interrupted_by
 from swarm.wire import Submission
-from swarm.wire.base import EXPOSURE_WARNING
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -128,8 +127,8 @@ def open_run(
             receipt = _open_job(client, submission, max_running)
         if resume is not None:
             resume.save(receipt.job)
-        for warning in receipt.warnings:
-            if submission.crawl is None or warning == EXPOSURE_WARNING:  # a crawl's progress shows the others
+        if submission.crawl is None:  # a crawl's progress shows them
+            for warning in receipt.warnings:
                 warn(warning)
         return Run(client, receipt.job, receipt)
 
@@ -157,7 +156,7 @@ def _lock_output(client: Client, resume: ResumePoint | None, target: Output | No
 
 def list_job_options(submission: Submission) -> dict[str, Any]:
     """Return the job's settings, other than its name, as keyword arguments of ``Client.submit``."""
-    names = ("crawl", "request", "on_drop", "acceptance", "settle", "trusted_only")
+    names = ("crawl", "request", "on_drop", "acceptance", "settle", "trusted_only", "trust_all_workers")
     options = {name: value for name in names if (value := getattr(submission, name))}
     if submission.budget_wei is not None:
         options["budget_wei"] = int(submission.budget_wei)
@@ -165,7 +164,9 @@ def list_job_options(submission: Submission) -> dict[str, Any]:
 
 
 def _open_job(client: Client, submission: Submission, max_running: int | None) -> Receipt:
-    job = client.open_job(submission.name, max_running=max_running, **list_job_options(submission))
+    options = list_job_options(submission)
+    options.pop("trust_all_workers", None)  # it belongs to each submission that brings credentials
+    job = client.open_job(submission.name, max_running=max_running, **options)
     return Receipt(job=job, created=0, duplicates=0)
 
 

@@ -29,7 +29,14 @@ from swarm.content.walk import FileWalk
 from swarm.errors import MalformedInput, UnreachableError
 from swarm.model import Cid
 from swarm.peer.addresses import parse_peer_id
-from swarm.peer.block_server import MAX_WANTS_PER_PEER, PROTOCOLS, WRITE_TIMEOUT_S, BlockServer, GetBlock, close_stream
+from swarm.peer.block_server import (
+    MAX_WANTS_PER_PEER,
+    PROTOCOLS,
+    WRITE_TIMEOUT_S,
+    BlockServer,
+    GetBlockFor,
+    close_stream,
+)
 from swarm.peer.input_source import InputSource, NoInputs
 
 log = structlog.get_logger(__name__)
@@ -77,7 +84,7 @@ class Bitswap:
     Args:
         host: the libp2p host.
         may_have: checks whether a peer may fetch local blocks.
-        get: reads a local block, or returns None.
+        get: reads a local block for a peer, or returns None.
         misbehaved: called when a peer violates the protocol.
         inputs: returns the inputs to serve.
     """
@@ -87,7 +94,7 @@ class Bitswap:
         host: BasicHost,
         *,
         may_have: Callable[[str], bool],
-        get: GetBlock,
+        get: GetBlockFor,
         misbehaved: Callable[[str, str], None],
         inputs: Callable[[], InputSource] = NoInputs,
     ) -> None:

@@ -30,6 +30,7 @@ from swarm.process.logs import LineBudget
 log = structlog.get_logger(__name__)
 
 GetBlock = Callable[[Cid], Awaitable[bytes | None]]
+GetBlockFor = Callable[[str, Cid], Awaitable[bytes | None]]
 
 PROTOCOLS: Final = (TProtocol("/ipfs/bitswap/1.2.0"), TProtocol("/ipfs/bitswap/1.1.0"))
 #: The same limit as Kubo's. The total for all peers takes about 4 MB.
@@ -83,7 +84,7 @@ class BlockServer:
     Args:
         host: the libp2p host.
         may_have: checks whether a peer may fetch local blocks.
-        get: reads a local block, or returns None.
+        get: reads a local block for a peer, or returns None.
         inputs: returns the inputs to serve. They need a permit, whatever ``may_have`` says.
     """
 
@@ -92,7 +93,7 @@ class BlockServer:
         host: BasicHost,
         *,
         may_have: Callable[[str], bool],
-        get: GetBlock,
+        get: GetBlockFor,
         inputs: Callable[[], InputSource] = NoInputs,
     ) -> None:
         self._inputs = inputs
@@ -165,7 +166,7 @@ class BlockServer:
     async def _read_block(self, peer: ID, cid: Cid) -> bytes | None:
         block = await self._inputs().read(str(peer), cid)
         if block is None and self._may_have(str(peer)):
-            return await self._get(cid)
+            return await self._get(str(peer), cid)
         return block
 
     async def _serve(self, peer: ID, queue: _PeerQueue) -> None:

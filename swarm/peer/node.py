@@ -107,6 +107,7 @@ class Peer:
         self._started = trio.Event()
         self._stop = trio.Event()
         self._get_block: GetBlock = _no_blocks
+        self._is_public: Callable[[Cid], bool] = lambda _: False
         self._inputs: InputSource = NoInputs()
         self._provided = Provided()
         self._root_record: RootRecord | None = None
@@ -244,9 +245,10 @@ class Peer:
         node = self._alive()
         return peer_id in self.peers() or await node.dialer.dial_trusted(node.host, peer_id, addresses)
 
-    def serve_blocks(self, get: GetBlock) -> None:
-        """Serve the blocks that ``get`` returns to the roots and the peers in ``serve_to``."""
+    def serve_blocks(self, get: GetBlock, *, is_public: Callable[[Cid], bool] = lambda _: True) -> None:
+        """Serve the blocks that ``get`` returns to the roots, and the public ones to the peers in ``serve_to``."""
         self._get_block = get
+        self._is_public = is_public
 
     def serve_inputs(self, inputs: InputSource) -> None:
         """Serve inputs to the peers that present a permit."""
@@ -345,8 +347,10 @@ class Peer:
                 await trio.sleep(LOOKUP_RETRY_S)
         return None
 
-    async def _read_block(self, cid: Cid) -> bytes | None:
-        return await self._get_block(cid)
+    async def _read_block(self, peer_id: str, cid: Cid) -> bytes | None:
+        if peer_id in self._reputation.exempt or self._is_public(cid):
+            return await self._get_block(cid)
+        return None
 
     async def _has_block(self, cid: Cid) -> bool:
         return await self._get_block(cid) is not None

@@ -15,7 +15,6 @@ MAX_INLINE_MANIFEST_BYTES: Final = 4 * 1024
 MAX_MANIFEST_BYTES: Final = 1024 * 1024
 #: Of a failed attempt.
 MAX_REPORT_BYTES: Final = 32 * 1024
-EXPOSURE_WARNING: Final = "any worker can read this job's credentials; consider --trusted-only"
 MAX_CONTENTS_PER_CALL: Final = 1_000
 #: A header on block responses, set if lost blocks were recovered from workers.
 RECOVERED_HEADER: Final = "Swarm-Recovered"

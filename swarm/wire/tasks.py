@@ -155,6 +155,8 @@ class Submission(Request, frozen=True):
     acceptance: AcceptedBy | None = None
     #: Restricts a new job, including tasks added later, to the workers that the operator trusts.
     trusted_only: bool = False
+    #: Lets any worker receive the credentials in this submission. Otherwise they make the job ``trusted_only``.
+    trust_all_workers: bool = False
 
 
 def lacks_spending_limit(submission: Submission) -> bool:
@@ -230,6 +232,8 @@ class TaskBody(Response, frozen=True):
     reward_wei: WeiText | None = None
     #: The job's share of this worker's cores. Its further calls must wait, even while other cores are idle.
     job_cores: int | None = None
+    #: Only trusted workers may run the task, so its result must not be shared with peers.
+    is_private: bool = False
 
     @property
     def url(self) -> str:

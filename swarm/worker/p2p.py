@@ -133,7 +133,7 @@ class PeerHandle:
         from swarm.peer.node import open_peer
 
         async with open_peer(config) as peer:
-            peer.serve_blocks(storage.get)
+            peer.serve_blocks(storage.get, is_public=storage.is_public)
             if self.inputs is not None:
                 peer.serve_inputs(self.inputs)
             self._roots = config.roots

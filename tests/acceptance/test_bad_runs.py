@@ -62,7 +62,7 @@ def shop() -> Iterator[Shop]:
 def account(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, str]]:
     with Scene(tmp_path_factory.mktemp("bad_runs")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0", "--newcomer-budget", "0")
-        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--slots", "4", name="alice")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--slots", "4", name="alice", link=root.url)
         yield root.url, root.operator_key
 
 

@@ -39,7 +39,9 @@ class Move:
         local = ("--p2p", "off", "--allow-private", "on")
         self.old = scene.root(*local, "--host-rate", "0", *old_options, name="old")
         self.new = scene.root(*local, "--host-rate", "0", *new_options, name="new")
-        self.workers = [scene.worker(root, *local, "--slots", "1", name=f"{root.name}-worker") for root in self.roots]
+        self.workers = [
+            scene.worker(root, *local, "--slots", "1", name=f"{root.name}-worker", link=root.url) for root in self.roots
+        ]
 
     @property
     def roots(self) -> tuple[Root, Root]:

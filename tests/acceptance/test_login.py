@@ -51,7 +51,9 @@ class Shop:
 
 def test_root_logs_in_for_all_workers(scene: Scene):
     root = scene.root(*LOCAL, "--host-rate", "0")
-    workers = [worker.process for worker in scene.workers(root, *LOCAL, "--slots", "2", names=("alice", "bob"))]
+    workers = [
+        worker.process for worker in scene.workers(root, *LOCAL, "--slots", "2", names=("alice", "bob"), link=root.url)
+    ]
 
     def run(shop, paths, password=PASSWORD, login_host="127.0.0.1", kind="scrape"):
         with open_site(shop.routes) as site:
@@ -99,7 +101,7 @@ def test_root_logs_in_for_all_workers(scene: Scene):
 
 def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, caplog, monkeypatch):
     root = scene.root(*LOCAL, "--host-rate", "0")
-    scene.worker(root, *LOCAL, name="alice")
+    scene.worker(root, *LOCAL, name="alice", link=root.url)
     for name, value in {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}.items():
         monkeypatch.setenv(name, value)
     monkeypatch.setenv("XDG_STATE_HOME", str(scene.directory))

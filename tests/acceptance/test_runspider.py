@@ -42,7 +42,7 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
     with Scene(tmp_path_factory.mktemp("swarm")) as scene:
         options = ("--p2p", "off", "--allow-private", "on")
         root = scene.root(*options, "--host-rate", "0", "--log-level", "debug")
-        scene.worker(root, *options, "--log-level", "debug", name="alice")
+        scene.worker(root, *options, "--log-level", "debug", name="alice", link=root.url)
         yield root
 
 

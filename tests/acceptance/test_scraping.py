@@ -58,7 +58,7 @@ def test_credentials_reach_the_site_and_do_not_leak(scene: Scene) -> None:
         return reply(f"<h1>{request.method} {request.body.decode()}</h1><p>{len(authorization)}</p>".encode())
 
     root = scene.root("--allow-private", "on")
-    worker = scene.worker(root, "--allow-private", "on", name="alice")
+    worker = scene.worker(root, "--allow-private", "on", name="alice", link=root.url)
     secrets = ("q=s3cret", "Bearer s3cret", "s3cret-cookie")
     credentials = ("--body", secrets[0], "-H", f"Authorization: {secrets[1]}", "--cookie", f"session={secrets[2]}")
     html = {"Content-Type": "text/html"}

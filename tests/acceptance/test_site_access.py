@@ -20,7 +20,7 @@ def fetch_tasks(*urls: str) -> list[dict[str, Any]]:
 
 def test_robots_txt_is_fetched_through_the_proxy_and_does_not_affect_other_jobs(scene: Scene) -> None:
     root = scene.root(*LOCAL, "--host-rate", "0")
-    alice = scene.worker(root, *LOCAL, name="alice")
+    alice = scene.worker(root, *LOCAL, name="alice", link=root.url)
     forged = reply(b"User-agent: *\nDisallow: /a\nCrawl-delay: 3600")
     with (
         open_site({"/robots.txt": reply(b"User-agent: *\nDisallow: /b")}) as site,
@@ -45,7 +45,7 @@ def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scen
     tls, _ = certificate(scene.directory, "127.0.0.1")
     options = (*LOCAL, "--site-ca-file", str(scene.directory / "certificate.pem"))
     root = scene.root(*options, "--host-rate", "0")
-    workers = [worker.process for worker in scene.workers(root, *options, names=("alice", "bob"))]
+    workers = [worker.process for worker in scene.workers(root, *options, names=("alice", "bob"), link=root.url)]
 
     def crawl(request: dict[str, Any]) -> list[str | None]:
         with open_site({"/": reply(links, headers={"Set-Cookie": "session=s3cret"}), **items}, tls=tls) as site:

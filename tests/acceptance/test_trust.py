@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,6 @@ from harness.preloaded import run
 from harness.scene import Root, Scene, until
 from harness.sites import open_site, reply
 from swarm.client import Client
-from swarm.wire.base import EXPOSURE_WARNING
 
 pytestmark = pytest.mark.slow
 
@@ -79,16 +79,57 @@ def test_jobs_wait_for_the_worker_that_used_a_trusted_invite(scene: Scene) -> No
     assert root.api.job(waiting)["counts"] == {"pending": 1}
 
 
-def test_commands_warn_if_any_worker_can_read_the_credentials(scene: Scene) -> None:
+def test_credentials_are_refused_until_the_roots_user_starts_a_worker(scene: Scene) -> None:
     site = scene.closing.enter_context(open_site(PAGES))
     root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
-    scene.worker(root, *LOCAL, "--p2p", "off", name="alice", link=operate(root, "invite", "--trusted"))
+    volunteer = scene.worker(root, *LOCAL, "--p2p", "off", name="volunteer")
     env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "XDG_STATE_HOME": str(scene.directory)}
 
-    for flags, warnings in (((), 1), (("--trusted-only",), 0)):
-        for command in (("submit",), ("crawl",), ("schedule", "add", f"s{warnings}", "@yearly", "crawl")):
-            result = run("swarm", *command, site.url, *COOKIE, *flags, env=env)
-            assert (result.returncode, result.stderr.count(f"warning: {EXPOSURE_WARNING}\n")) == (0, warnings), command
+    for command in (("submit",), ("crawl",), ("schedule", "add", "orders", "@yearly", "crawl")):
+        result = run("swarm", *command, site.url, *COOKIE, env=env)
+        assert result.returncode == 1
+        assert "swarm-root invite --trusted" in " ".join(result.stderr.split())
+    shared = scene.swarm("submit", site.url, *COOKIE, "--trust-all-workers", "--detach").strip()
+    root.api.wait_done(shared)
+    assert list_assignees(root, shared) == [volunteer.address]
+
+    own = scene.worker(root, *LOCAL, "--p2p", "off", name="own", link=root.url)
+    result = run("swarm", "crawl", site.url, *COOKIE, env=env)
+    assert (result.returncode, "warning" in result.stderr) == (0, False)
+    with Client(root.url, root.operator_key) as client:
+        assert list_assignees(root, next(client.jobs()).id) == [own.address] * 3
+
+
+@pytest.mark.parametrize("admission", ["invite", "open"])
+def test_own_worker_of_an_earlier_release_becomes_trusted_once(scene: Scene, admission: str) -> None:
+    root = scene.root("--p2p", "off", "--admission", admission)
+    worker = scene.worker(root, "--p2p", "off", name="own")
+    assert worker.process.stop() == 0
+    assert operate(root, "trust", "list") == ""
+    membership = json.loads((file := worker.data / "membership.json").read_text())
+    del membership["is_trust_settled"]
+    file.write_text(json.dumps(membership))
+
+    worker.link = root.url
+    worker.start()
+    until(lambda: (worker.listing() or {}).get("is_trusted"), "the worker to be trusted", guard=[worker.process])
+
+    operate(root, "trust", "revoke", worker.address)
+    assert worker.process.stop() == 0
+    worker.start()
+    until(lambda: (worker.listing() or {}).get("session"), "the worker to rejoin", guard=[worker.process])
+    assert operate(root, "trust", "list") == ""
+
+
+def test_worker_hides_its_invite_from_other_users(scene: Scene) -> None:
+    root = scene.root("--p2p", "off")
+    invite = root.join_link.partition("#")[2].partition(".")[0]
+    command = [str(Path(sys.executable).with_name("swarm-worker")), root.join_link, "--p2p", "off"]
+    worker = scene.start("alice", [*command, "--data", str(scene.directory / "alice")])
+    until(lambda: worker.events("worker_enrolled"), "alice to join", guard=[worker])
+
+    shown = Path(f"/proc/{worker.pid}/cmdline").read_text()
+    assert root.join_link.replace(invite, "*" * len(invite)) in shown
 
 
 def test_local_swarm_trusts_its_own_worker_and_does_not_warn(tmp_path: Path) -> None:

@@ -177,7 +177,9 @@ class Swarm:
             spec = {**SPEC, REQUEST_DIGEST_KEY: "digest"}
             paths = (first, *other_pages, *others)
             tasks = [new_task(host=f"127.0.0.1:{site.port}", urls=(site.url + path,), spec=spec) for path in paths]
-            ids = self.world.submit(*tasks, request=("digest", encode(RequestOptions(login=login)).decode()))
+            ids = self.world.submit(
+                *tasks, request=("digest", encode(RequestOptions(login=login)).decode()), trust_all_workers=True
+            )
             job = self.world.task(ids[0]).job
             builder = ReportBuilder(self.world.reader.job(job))
             watch = LoginWatch(self.parser)

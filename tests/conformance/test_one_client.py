@@ -46,7 +46,9 @@ def root(tmp_path_factory):
         options = ("--p2p", "off", "--allow-private", "on")
         root = scene.root(*options, "--host-rate", "0", "--contact", "https://bot.example/")
         for name in WORKERS:
-            scene.worker(root, *options, "--slots", "1", "--contact", f"mailto:{name}@example.org", name=name)
+            scene.worker(
+                root, *options, "--slots", "1", "--contact", f"mailto:{name}@example.org", name=name, link=root.url
+            )
         yield root
 
 

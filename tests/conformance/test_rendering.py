@@ -39,7 +39,9 @@ def scene(tmp_path_factory):
 @pytest.fixture(scope="module")
 def root(scene, needs_browser):
     root = scene.root(*WORKER, "--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
-    scene.worker(root, *WORKER, "--render", "on", "--render-tabs", "1", "--deny-host", "localhost", name="alice")
+    scene.worker(
+        root, *WORKER, "--render", "on", "--render-tabs", "1", "--deny-host", "localhost", name="alice", link=root.url
+    )
     return root
 
 

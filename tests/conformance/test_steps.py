@@ -74,7 +74,7 @@ def root(tmp_path_factory):
     with Scene(tmp_path_factory.mktemp("steps")) as scene:
         limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         root = scene.root("--p2p", "off", "--allow-private", "on", *limits)
-        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice", link=root.url)
         yield root
 
 

@@ -137,7 +137,7 @@ def root(tmp_path_factory):
         limits = ("--host-rate", "0", "--newcomer-budget", "0", "--first-lease", f"{TEST_TIMEOUT_S:g}")
         (exports := tmp_path_factory.getbasetemp() / "verdict-exports").mkdir(exist_ok=True)
         root = scene.root("--p2p", "off", "--allow-private", "on", "--allow-output", str(exports), *limits)
-        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", name="alice", link=root.url)
         yield root
 
 

@@ -167,7 +167,7 @@ def test_crawls_survive_and_resume_on_postgresql(
     skip_downtime(postgres_database)
     root = _start_root(scene, home, "--ledger", postgres_database)
     _check_responses(root, home)
-    scene.worker(root, "--allow-private", "on", "--p2p", "off", name="alice")
+    scene.worker(root, "--allow-private", "on", "--p2p", "off", name="alice", link=root.url)
     _check_resume(scene, home, shop, release)
 
 

@@ -42,6 +42,8 @@ STATUS_OF: Final[Mapping[RefusalCode, int]] = {
     _C.BAD_URL: 400,
     _C.DEDUPE_TTL_TOO_SHORT: 400,
     _C.STORAGE_LIMIT_EXCEEDED: 402,  # like an allowance; clients retry a 507
+    _C.NO_TRUSTED_WORKER: 409,
+    _C.PUBLIC_STORE: 409,
     _C.UNPAID_SWARM: 400,
     _C.NO_SPENDING_LIMIT: 400,
     _C.ALLOWANCE_EXCEEDED: 402,

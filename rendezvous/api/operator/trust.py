@@ -1,35 +1,60 @@
-"""The detection of jobs that wait for a trusted worker."""
+"""The detection of jobs that wait for a trusted worker, or for a closed store."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from rendezvous.alerts.watch import PRIVATE_JOB_WAITS
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
-from swarm.model import JobId, Status
+from rendezvous.policy.privacy import STORE_HINT, TRUST_HINT
+from swarm.errors import SwarmError
+from swarm.model import JobId, RefusalCode, Status
 from swarm.wire.workers import Stall
 
 #: The swarm's status examines this many jobs, which bounds its cost.
 MAX_CHECKED_JOBS: Final = 20
-TRUST_HINT: Final = "the operator adds one with: swarm-root invite --trusted"
 
 
 async def find_trust_stalls(server: ApiServer) -> tuple[Stall, ...]:
-    """Return a stall for each job that waits for a trusted worker."""
+    """Return a stall for each private job that cannot run."""
+    return tuple((await _find_stalls(server)).values())
+
+
+async def update_trust_alerts(server: ApiServer) -> None:
+    """Keep an alert active for each private job that cannot run."""
+    try:
+        stalls = await _find_stalls(server)
+    except SwarmError:  # an outage raises its own alert
+        return
+    server.alerts.end_all_except(PRIVATE_JOB_WAITS, stalls)
+    for job, stall in stalls.items():
+        server.alerts.begin(PRIVATE_JOB_WAITS, stall.message, hint=stall.hint, subject=job)
+
+
+async def find_trust_stall(server: ApiServer, job: JobId, *, name: str) -> Stall | None:
+    """Return the reason why the pending tasks of a private job cannot run. The message calls the job ``name``."""
+    if server.ledger.store_access.is_public:
+        message = f"{name} waits, because the root's Kubo would publish its results"
+        return Stall(code=RefusalCode.PUBLIC_STORE.value, message=message, hint=STORE_HINT)
+    if await _lacks_trusted_worker(server, job):
+        message = f"{name} waits for a trusted worker that can run it"
+        return Stall(code=RefusalCode.NO_TRUSTED_WORKER.value, message=message, hint=TRUST_HINT)
+    return None
+
+
+async def _find_stalls(server: ApiServer) -> dict[JobId, Stall]:
     jobs = await server.ledger.read(lambda reader: reader.list_pending_trusted_only(limit=MAX_CHECKED_JOBS))
-    return tuple([describe_trust_stall(f"job {job}") for job in jobs if await lacks_trusted_worker(server, job)])
+    return {job: stall for job in jobs if (stall := await find_trust_stall(server, job, name=f"job {job}"))}
 
 
-async def lacks_trusted_worker(server: ApiServer, job: JobId) -> bool:
-    """Return whether no live worker can run the first pending task of a job that requires trust."""
+async def _lacks_trusted_worker(server: ApiServer, job: JobId) -> bool:
+    """Return whether no live worker can run the first pending task of a job, and that task requires trust."""
     await sync_trusted_workers(server)
-    tasks = await server.ledger.read(lambda reader: reader.tasks(None, job, Status.PENDING, limit=1).items)
+    first = await server.ledger.read(lambda reader: reader.tasks(None, job, Status.PENDING, limit=1).items)
+    tasks = [task for task in first if task.requires.trusted]
 
     def is_served() -> bool:
         return all(server.fleet.anyone_fits(task.kind, task.requires, owner=task.owner) for task in tasks)
 
     return not (is_served() or (await sync_remote_workers(server) and is_served()))
-
-
-def describe_trust_stall(job: str) -> Stall:
-    return Stall(code="no_trusted_worker", message=f"{job} waits for a trusted worker that can run it", hint=TRUST_HINT)

@@ -23,6 +23,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.transfer.format import InputRow, State
 from rendezvous.ledger.transfer.restore import FinishImport, ImportedTask, RestoreTasks, SubmitEarlierExport
+from rendezvous.policy.privacy import PUBLIC_STORE
 from rendezvous.store.port import Content
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.frames import decompress
@@ -210,6 +211,8 @@ async def _submit(server: ApiServer, job: JobId, owner: str, lines: Sequence[tup
 
 
 async def _restore(server: ApiServer, job: JobId, owner: str, lines: Mapping[int, ImportedTask]) -> Outcomes:
+    if server.ledger.store_access.is_public and any(map(_is_private, lines.values())):
+        return dict.fromkeys(lines, PUBLIC_STORE)
     outcomes, ready = await _store_results(server, lines)
     valid = {number: line.state for number, line in lines.items() if number not in outcomes}
     last = lines[max(lines)].state
@@ -227,6 +230,10 @@ async def _restore(server: ApiServer, job: JobId, owner: str, lines: Mapping[int
         if any(_may_end_job(state) for state in valid.values()):
             await server.ledger.call(FinishImport(job=job, state=last.job))
     return outcomes
+
+
+def _is_private(line: ImportedTask) -> bool:
+    return bool(line.state.job.settings.is_trusted_only) or line.task.requires.trusted
 
 
 def _may_end_job(state: State) -> bool:

@@ -26,6 +26,7 @@ from rendezvous.ledger.jobs.schedules import (
 )
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.policy.privacy import check_private_job, has_secrets
 from rendezvous.policy.schedules import Timing, due_after
 from swarm.formatting.shell import quote
 from swarm.model import JobId, Refusal, RefusalCode, Role
@@ -242,7 +243,17 @@ async def _prepare_submission(
     )
     if isinstance(refusal, Refusal):
         return refusal
-    return encode(marked[0]).decode(), marked[1]
+    return await _check_privacy(server, submission) or (encode(marked[0]).decode(), marked[1])
+
+
+async def _check_privacy(server: ApiServer, submission: Submission) -> Refusal | None:
+    """Reject a private job now, instead of letting each of its runs fail or wait."""
+    store = server.ledger.store_access
+    if submission.trusted_only:
+        return check_private_job(store, needs_worker=False)
+    if has_secrets(submission.request) and not submission.trust_all_workers:
+        return check_private_job(store, needs_worker=not await server.ledger.read(LedgerReader.trusted_addresses))
+    return None
 
 
 async def _prepare_output(server: ApiServer, output: ScheduleOutput | None, *, owner: str) -> str | None:

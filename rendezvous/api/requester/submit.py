@@ -26,6 +26,7 @@ from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.tasks.privacy import needs_trust
 from rendezvous.ledger.tasks.submit import encode_context
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
@@ -34,7 +35,6 @@ from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
 from swarm.model import CRAWL_KIND, JobId, Refusal, RefusalCode, Settle
-from swarm.web.exposure import has_secrets
 from swarm.wire import (
     DEFAULT_TIER,
     LOGIN_LABEL,
@@ -51,7 +51,7 @@ from swarm.wire import (
     SubmittedTask,
     encode,
 )
-from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER, EXPOSURE_WARNING
+from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
 from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S, lacks_spending_limit
 
 MAX_IDEMPOTENCY_KEY: Final = 128
@@ -123,7 +123,7 @@ async def submit(
         tasks=tuple(
             SubmittedTask(id=task, status="created" if created else "duplicate") for task, created in result.tasks
         ),
-        warnings=(*await _warn_of_exposure(server, call.body), *await _collect_warnings(server, submission, op.owner)),
+        warnings=await _collect_warnings(server, submission, op),
     )
 
 
@@ -196,6 +196,7 @@ async def validate_submission(
         on_drop=submission.on_drop,
         acceptance=submission.acceptance,
         trusted_only=submission.trusted_only,
+        trust_all_workers=submission.trust_all_workers,
     )
     return await prepare_submission(op, submission, ledger, review)
 
@@ -343,21 +344,10 @@ def _default_dedupe(task: NewTask, urls: tuple[str, ...], job: JobId) -> tuple[s
     return f"job:{job}:{digest[:32]}", max(DEDUPE_TTL_S, horizon_s + longest_hold_s(task.max_run_s) + 1.0)
 
 
-async def _warn_of_exposure(server: ApiServer, submission: Submission) -> tuple[str, ...]:
-    """Warn of credentials that any worker may receive, including one that has yet to join."""
-    unrestricted = (task for task in submission.tasks if not task.requires.trusted)
-    if submission.trusted_only or not any(has_secrets(task.request or submission.request) for task in unrestricted):
-        return ()
-    job = submission.job
-    if job is not None and await server.ledger.read(lambda reader: reader.is_trusted_only(job), brief=True):
-        return ()
-    return (EXPOSURE_WARNING,)
-
-
-async def _collect_warnings(server: ApiServer, submission: Submission, owner: str) -> tuple[str, ...]:
-    warnings = [*_worker_warnings(server, submission, owner)]
+async def _collect_warnings(server: ApiServer, submission: Submission, op: Submit) -> tuple[str, ...]:
+    warnings = [*_worker_warnings(server, submission, op)]
     if warnings and await sync_remote_workers(server):
-        warnings = [*_worker_warnings(server, submission, owner)]
+        warnings = [*_worker_warnings(server, submission, op)]
     return tuple(islice(dict.fromkeys([*_tier_warnings(server, submission.tasks), *warnings]), MAX_WARNINGS))
 
 
@@ -368,9 +358,10 @@ def _tier_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]
             yield f"unknown tier {tier}, so its tasks get the smallest share; available tiers: {available}"
 
 
-def _worker_warnings(server: ApiServer, submission: Submission, owner: str) -> Iterable[str]:
+def _worker_warnings(server: ApiServer, submission: Submission, op: Submit) -> Iterable[str]:
     tasks = submission.tasks
-    if submission.trusted_only and not any(worker.facts.is_trusted for worker in server.fleet.live()):
+    owner = op.owner
+    if (op.trusted_only or needs_trust(op)) and not any(worker.facts.is_trusted for worker in server.fleet.live()):
         yield "no trusted worker is live; the job will wait until one joins"
         return
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():

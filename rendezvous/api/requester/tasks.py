@@ -14,7 +14,6 @@ from rendezvous.alerts.funding import await_funding, uncovered_tasks
 from rendezvous.api.faults import find_job_faults, find_retries
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.http.request import Call, Posted, Query
-from rendezvous.api.operator.trust import TRUST_HINT
 from rendezvous.api.preparations import describe_preparations, find_preparation, list_preparations
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
@@ -28,6 +27,7 @@ from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
 from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.pauses import check_paused, pauses_of
+from rendezvous.policy.privacy import TRUST_HINT
 from swarm.content.calls import CODE_KIND
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age

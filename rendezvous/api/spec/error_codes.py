@@ -28,7 +28,9 @@ _MONEY: Final = frozenset({_C.ALLOWANCE_EXCEEDED, _C.BUDGET_EXCEEDED})
 _SUBMISSION: Final = _MONEY | {
     _C.BAD_URL,
     _C.DEDUPE_TTL_TOO_SHORT,
+    _C.NO_TRUSTED_WORKER,
     _C.NOT_FOUND,
+    _C.PUBLIC_STORE,
     _C.STORAGE_LIMIT_EXCEEDED,
     _C.NO_SPENDING_LIMIT,
     _C.UNPAID_SWARM,
@@ -82,7 +84,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "input_block": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE}),
     "input_permit": frozenset({_C.INVALID_ASSIGNEE}),
     "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
-    "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH}),
+    "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH, _C.PUBLIC_STORE}),
     "output_block": frozenset({_C.IPFS_UNAVAILABLE}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "pause_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),

@@ -73,11 +73,10 @@ async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[E
     if not int(enrolment.payout, 16):
         return Refusal(RefusalCode.BAD_REQUEST, "payout cannot be the zero address; use an address that you control")
     is_trusted = (enrolment.invite or "").startswith(TRUSTED_INVITE_PREFIX)
-    invite = enrolment.invite if charter.admission == "invite" or is_trusted else None
-    if invite is not None and invite.startswith(PROOF_PREFIX):
-        if not await asyncio.to_thread(_is_local, invite, enrolment, charter):
-            return _NOT_INVITED
-        invite = None
+    is_local = await _is_local(enrolment, charter)
+    invite = _select_invite(enrolment, charter, is_trusted=is_trusted, is_local=is_local)
+    if isinstance(invite, Refusal):
+        return invite
     ref = WorkerRef(enrolment.address, enrolment.instance)
     key = new_key(Role.WORKER)
     refusal: Refusal | None = await server.ledger.call(
@@ -89,12 +88,14 @@ async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[E
             key_digest=digest_of(key),
             invite_digest=digest_of(invite) if invite is not None else None,
             is_trusted=is_trusted,
+            is_local=is_local,
         )
     )
     if refusal is not None:
         return refusal
     server.keys.clear_cache()
-    if is_trusted:
+    became_trusted = is_trusted or is_local
+    if became_trusted:
         await sync_trusted_workers(server)
     worker = await server.fleet.get_or_load(ref, enrolment.payout)
     worker.payout = enrolment.payout
@@ -102,7 +103,11 @@ async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[E
     if enrolment.hello is not None:
         server.fleet.record_hello(worker, enrolment.hello)
     log.info(
-        "worker_enrolled", worker=ref.address, instance=ref.instance, payout=enrolment.payout, became_trusted=is_trusted
+        "worker_enrolled",
+        worker=ref.address,
+        instance=ref.instance,
+        payout=enrolment.payout,
+        became_trusted=became_trusted,
     )
     return CustomResponse(
         value=Enrolled(api_key=key, address=ref.address, payout=enrolment.payout, instance=ref.instance),
@@ -111,6 +116,21 @@ async def _enrol(server: ApiServer, call: Posted[Enrolment]) -> CustomResponse[E
     )
 
 
-def _is_local(proof: str, enrolment: Enrolment, charter: RootIdentity) -> bool:
+def _select_invite(
+    enrolment: Enrolment, charter: RootIdentity, *, is_trusted: bool, is_local: bool
+) -> str | Refusal | None:
+    """Return the invite that the ledger must redeem, or None if the worker needs none."""
+    if is_local or not (is_trusted or charter.admission == "invite"):
+        return None
+    if enrolment.invite is None or enrolment.invite.startswith(PROOF_PREFIX):
+        return _NOT_INVITED
+    return enrolment.invite
+
+
+async def _is_local(enrolment: Enrolment, charter: RootIdentity) -> bool:
+    """Return whether a worker has proved that it runs as the root's user."""
+    proof = enrolment.invite
+    if proof is None or not proof.startswith(PROOF_PREFIX):
+        return False
     digest = compute_digest(enrolment, network_id=charter.network_id, root_peer=charter.key_id)
-    return is_valid_proof(proof, digest, charter.local_urls, list_secret_directories())
+    return await asyncio.to_thread(lambda: is_valid_proof(proof, digest, charter.local_urls, list_secret_directories()))

@@ -20,6 +20,7 @@ from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.state.storage_limits import add_usage, find_limit
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id
+from rendezvous.policy.privacy import PUBLIC_STORE
 from swarm.content.calls import Call
 from swarm.content.manifest import ContentRef
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
@@ -85,6 +86,8 @@ def add_input_blocks(tx: Transaction, op: AddInputBlocks) -> Refusal | None:
     job = jobs_by_id(tx, [op.job]).get(op.job)
     if job is None:
         return job_not_found(op.job)
+    if job.is_trusted_only and tx.settings.store_access.is_public:
+        return PUBLIC_STORE
     if missing := op.children - op.blocks.keys():
         missing -= _find_recorded(tx, job.n, op.input, missing)
     if missing:

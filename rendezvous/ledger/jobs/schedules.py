@@ -427,7 +427,7 @@ def _submit(tx: Transaction, started: Mapping[int, tuple[_Schedule, StartRun]]) 
         if schedule.owner not in authorised:
             results[index] = Refusal(RefusalCode.KEY_REVOKED, f"{schedule.owner} no longer has a valid API key")
         elif isinstance(op.submit, Submit):
-            ops[index] = msgspec.structs.replace(op.submit, request=_decrypt_request(tx, schedule))
+            ops[index] = msgspec.structs.replace(op.submit, request=_decrypt_request(tx, schedule), may_wait=True)
         elif op.submit is not None:
             results[index] = op.submit
     for index, result in zip(ops, submit(tx, list(ops.values())), strict=True):

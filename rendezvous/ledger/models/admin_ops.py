@@ -294,3 +294,5 @@ class Enrol(Operation[Refusal | None], frozen=True, kw_only=True):
     invite_digest: bytes | None
     #: True if the invite is one that confers trust.
     is_trusted: bool = False
+    #: True if the worker has proved that it runs as the root's user, which confers trust too.
+    is_local: bool = False

@@ -95,6 +95,10 @@ class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):
     is_open: bool = False
     #: Restrict the new job to trusted workers. An existing job must already be restricted.
     trusted_only: bool = False
+    #: Do not restrict the job because of this submission's credentials.
+    trust_all_workers: bool = False
+    #: Accept credentials even if no worker is trusted yet.
+    may_wait: bool = False
     idempotency_key: str | None = None
     #: The SHA-256 of the request. Reusing an idempotency key with a different body is rejected.
     body_digest: bytes = b""

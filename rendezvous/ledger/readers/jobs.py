@@ -104,9 +104,8 @@ class JobReader(LazyRunReader):
         view = row and self.job(job, owner)
         return bool(view and view.done and view.awaits_repair)
 
-    def is_trusted_only(self, job: JobId) -> bool:
-        """Return whether only trusted workers may run a job."""
-        return self._database.row("SELECT 1 FROM jobs WHERE id = :job AND is_trusted_only = 1", job=job) is not None
+    def has_trusted_only_jobs(self) -> bool:
+        return self._database.row("SELECT 1 FROM jobs WHERE is_trusted_only = 1 LIMIT 1") is not None
 
     def list_pending_trusted_only(self, *, limit: int) -> list[JobId]:
         """Return the oldest jobs that only trusted workers may run and that have pending tasks."""

@@ -79,11 +79,15 @@ class ResultReader(Reader):
         return [InlineResult(*row) for row in self._database.rows(sql, cids=list(cids))]
 
     def inline_manifests(self, after: int, up_to: int) -> list[tuple[Cid, bytes]]:
-        """Return the distinct inline manifests and records of the completions with ``after < event ID <= up_to``."""
+        """Return the distinct inline manifests and records of the completions with ``after < event ID <= up_to``.
+
+        Those of private jobs are omitted, because the caller copies them to Kubo.
+        """
         sql = """
             SELECT cid, body, record_cid, record FROM manifests WHERE cid IN (
-                SELECT tasks.result FROM events JOIN tasks ON tasks.seq = events.seq
-                WHERE events.id > :after AND events.id <= :up_to AND events.move = 'completed')
+                SELECT tasks.result FROM events JOIN tasks ON tasks.seq = events.seq JOIN jobs ON jobs.n = tasks.job
+                WHERE events.id > :after AND events.id <= :up_to AND events.move = 'completed'
+                    AND coalesce(jobs.is_trusted_only, 0) = 0)
         """
         rows = self._database.rows(sql, after=after, up_to=up_to)
         records = {row.record_cid: row.record for row in rows if row.record_cid is not None}

@@ -290,6 +290,8 @@ def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
         task = replace(task, code_sender=row.owner)
     elif is_call(task.kind, has_urls=bool(task.urls)):
         task = replace(task, requester=row.owner)
+    if row.requirements.requires.trusted:
+        task = replace(task, is_private=True)
     return attach_secrets(tx, row, task)
 
 

@@ -28,6 +28,7 @@ from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
 from rendezvous.policy.claim_limits import check_calls, is_host_full
 from rendezvous.policy.egress import check_egress
 from rendezvous.policy.eligibility import Candidate, Requirements, WorkerFacts, decide
+from rendezvous.policy.privacy import PUBLIC_STORE_HOLD
 from rendezvous.policy.quarantine import check_record
 from rendezvous.policy.rate_limit import Bucket
 from rendezvous.policy.resources import Usage
@@ -241,6 +242,8 @@ class Claimants:
             return refusal
         tx, claimant, facts = self._tx, self.by_worker[poll.worker.n], poll.op.facts
         if requirements.requires.trusted:  # the API server's copy may be out of date
+            if tx.settings.store_access.is_public:
+                return PUBLIC_STORE_HOLD
             facts = replace(facts, is_trusted=poll.worker.ref.address in tx.rule_cache.trusted)
         number, slow = 0 if host is None else host.n, host is not None and host.n in self._slow_hosts
         return decide(

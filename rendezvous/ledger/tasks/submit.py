@@ -25,6 +25,7 @@ from rendezvous.ledger.state.storage_limits import find_limit
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
+from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
 from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
 from rendezvous.policy.claim_limits import read_max_per_worker
@@ -45,6 +46,7 @@ INSERT_JOB: Final = Sql("""
     INSERT INTO jobs (n, id, owner, name, created_at, settle, acceptance, is_open, is_trusted_only, max_running)
     VALUES (:n, :id, :owner, :name, :created_at, :settle, :acceptance, :is_open, :is_trusted_only, :max_running)
 """)
+RESTRICT_JOB: Final = Sql("UPDATE jobs SET is_trusted_only = 1 WHERE n = :n")
 #: The counter of jobs that use spot checks.
 SPOT_CHECKED: Final = "spot_checked"
 #: The frontier maintains these counts from then on.
@@ -363,34 +365,47 @@ def _resolve_jobs(
     jobs: dict[int, Job] = {}
     for index, op in ops.items():
         job = existing.get(op.job)
-        if refusal := _check_job(op, job):
+        is_trusted_only = job is not None and bool(job.is_trusted_only)
+        refusal = _check_job(op, job)
+        if refusal is None and not is_trusted_only:
+            refusal = check_privacy(tx, op)
+        if refusal is not None:
             responses[index] = refusal
             continue
+        must_restrict = not is_trusted_only and (op.trusted_only or needs_trust(op))
         if job is None:
             baseline = None if op.crawl is None or op.crawl.since == LAST else op.crawl.since
             if baseline is not None and not jobs_by_id(tx, [baseline]):
                 message = f"the baseline {baseline} has just been deleted; submit the crawl again"
                 responses[index] = Refusal(RefusalCode.NOT_FOUND, message)
                 continue
-            settle = op.settle.value if op.settle is Settle.CHANNEL else None
-            job = existing[op.job] = Job(tx.next("job"), op.job, op.owner, settle, int(op.trusted_only), op.max_running)
-            acceptance = None if op.acceptance in (None, "trust") else op.acceptance
-            flags = (int(op.is_open), job.is_trusted_only, job.max_running)
-            rows[INSERT_JOB].append((job.n, job.id, job.owner, op.name, tx.now, settle, acceptance, *flags))
-            if acceptance is not None:
-                tx.next(SPOT_CHECKED)
-            if op.crawl is not None:
-                rules = msgspec.json.encode(op.crawl).decode()
-                revisit_cursor = None if baseline is None else 0
-                rows[INSERT_CRAWL].append((job.n, rules, len(op.tasks), revisit_cursor))
-            if op.on_drop is not None:
-                rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
-            if op.repairs is not None:
-                rows[INSERT_REPAIRS].append((job.n, *op.repairs))
+            job = existing[op.job] = _create_job(tx, op, rows, is_trusted_only=must_restrict)
+        elif must_restrict:  # its earlier tasks stay as they are, because they share no cookies with these
+            job = existing[op.job] = attrs.evolve(job, is_trusted_only=1)
+            tx.db.run(RESTRICT_JOB, n=job.n)
         if op.request is not None:
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *op.request))
         jobs[index] = job
     return jobs
+
+
+def _create_job(tx: Transaction, op: Submit, rows: _Rows, *, is_trusted_only: bool) -> Job:
+    settle = op.settle.value if op.settle is Settle.CHANNEL else None
+    job = Job(tx.next("job"), op.job, op.owner, settle, int(is_trusted_only), op.max_running)
+    acceptance = None if op.acceptance in (None, "trust") else op.acceptance
+    flags = (int(op.is_open), job.is_trusted_only, job.max_running)
+    rows[INSERT_JOB].append((job.n, job.id, job.owner, op.name, tx.now, settle, acceptance, *flags))
+    if acceptance is not None:
+        tx.next(SPOT_CHECKED)
+    if op.crawl is not None:
+        rules = msgspec.json.encode(op.crawl).decode()
+        revisit_cursor = None if op.crawl.since in (None, LAST) else 0
+        rows[INSERT_CRAWL].append((job.n, rules, len(op.tasks), revisit_cursor))
+    if op.on_drop is not None:
+        rows[INSERT_FIELDS].append((job.n, "", b"", op.on_drop))
+    if op.repairs is not None:
+        rows[INSERT_REPAIRS].append((job.n, *op.repairs))
+    return job
 
 
 def _check_job(op: Submit, job: Job | None) -> Refusal | None:

@@ -39,7 +39,7 @@ _SCRAPY_FLAGS: Final = {"argument": "-a", "setting": "-s", "append": "-o", "over
 @click.option("--restart", is_flag=True, help="Fetch every page again instead of resuming an interrupted run.")
 @click.option("--name", metavar="TEXT", help="Job name.  [default: the spider's name]")
 @click.option("--strict", is_flag=True, help="Exit with code 4 if a request got no response.")
-@add_flags(["label", "trusted_only", "reward", "budget", "settle"])
+@add_flags(["label", "trusted_only", "trust_all_workers", "reward", "budget", "settle"])
 @add_flags(options_of("crawl", Part.LOCAL), has_defaults=False)
 def runspider(
     *, spider: str, scrapy_options: tuple[str, ...], python: str | None, restart: bool, strict: bool, **values: Any

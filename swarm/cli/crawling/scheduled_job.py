@@ -6,7 +6,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from swarm.cli.base import print_warning
 from swarm.cli.crawling.crawl_run import check_crawl, select_local_settings
 from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.crawling.job_arguments import COMMANDS, read_command, read_job_file
@@ -18,9 +17,7 @@ from swarm.crawler.jobs.crawls import build_new_crawl, build_rules, build_submis
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.errors import ConfigurationError
 from swarm.jobs.runner import list_job_options
-from swarm.web.exposure import has_secrets
 from swarm.wire import Submission
-from swarm.wire.base import EXPOSURE_WARNING
 
 
 @contextmanager
@@ -42,8 +39,6 @@ def open_scheduled_job(schedule: str, words: Sequence[str], output: dict[str, An
     else:
         with open_list(job) as (urls, request):
             yield build_submission(job, request, default_name=schedule, urls=urls)
-    if has_secrets(request) and not job.options.trusted_only:
-        print_warning(EXPOSURE_WARNING)
 
 
 def list_schedule_options(submission: Submission) -> dict[str, Any]:

@@ -112,7 +112,14 @@ def run_spider(
         build = partial(build_new_crawl, job, default_name=start.spider)
         with open_run(client, build, resume=resume, warn=print_warning) as run:
             task_fields = {"requires": Requires(labels=job.options.labels), "reward_wei": str(job.options.reward_wei)}
-            bridge = Bridge(client, run.job, connection, task_fields=task_fields, warn=print_warning)
+            bridge = Bridge(
+                client,
+                run.job,
+                connection,
+                task_fields=task_fields,
+                trust_all_workers=job.options.trust_all_workers,
+                warn=print_warning,
+            )
             stored = bridge.load()
             resuming = f"resuming job {run.job} with {stored:,} stored responses"
             click.echo(f"job {run.job}" if run.receipt else resuming, err=True)

@@ -210,6 +210,7 @@ def read_values(submission: Submission) -> dict[str, Any]:
         "max_time": _format_duration(task.expires_in_s),
         "label": [label for label in task.requires.labels if label not in implied_labels],
         "trusted_only": submission.trusted_only,
+        "trust_all_workers": submission.trust_all_workers,
         "on_drop": submission.on_drop != "warn" and submission.on_drop,
         "acceptance": submission.acceptance == "spot-check" and submission.acceptance,
     }

@@ -109,6 +109,7 @@ class Bridge:
         job: The open job.
         connection: The socket to the spider's process.
         task_fields: Additional fields for each task.
+        trust_all_workers: Let any worker send a request that has credentials.
         warn: Called once with each distinct warning.
 
     Attributes:
@@ -122,12 +123,14 @@ class Bridge:
         connection: socket.socket,
         *,
         task_fields: Mapping[str, Any],
+        trust_all_workers: bool = False,
         warn: Callable[[str], None],
     ) -> None:
         self._client = client
         self._job = job
         self._connection = connection
         self._task_fields = task_fields
+        self._trust_all_workers = trust_all_workers
         self._warn = warn
         self._warnings: set[str] = set()
         self._lock = threading.Lock()
@@ -242,7 +245,8 @@ class Bridge:
 
     def _submit(self) -> None:
         while tasks := self._take_batch(self._submissions):
-            for warning in self._client.submit(tasks, job=self._job).warnings:
+            receipt = self._client.submit(tasks, job=self._job, trust_all_workers=self._trust_all_workers)
+            for warning in receipt.warnings:
                 self._warn_once(warning)
             self._delay_if_busy()
 

@@ -34,6 +34,7 @@ class JournalRecord:
         written_at: a Unix timestamp.
         blocks: the content that is saved with the record. Any other content is in the block store.
         job: the job of a task without URLs. It is not saved.
+        is_public: peers may fetch the result. It is not saved, so a result from before a restart stays private.
     """
 
     task: TaskId
@@ -46,6 +47,7 @@ class JournalRecord:
     written_at: float = 0.0
     blocks: tuple[CompressedBlock, ...] = ()
     job: JobId | None = attrs.field(default=None, eq=False)
+    is_public: bool = attrs.field(default=False, eq=False)
 
     @property
     def frame_bytes(self) -> int:

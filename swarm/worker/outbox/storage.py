@@ -15,8 +15,9 @@ from typing import Final
 
 import structlog
 import trio
+from cachetools import FIFOCache
 
-from swarm.content.cid import LEAF_BYTES, FileBuilder, build
+from swarm.content.cid import LEAF_BYTES, FileBuilder, build, is_raw
 from swarm.content.frames import CompressedBlock, compress, decompress
 from swarm.content.manifest import ContentRef
 from swarm.content.walk import MissingWalk
@@ -35,6 +36,8 @@ MAX_BUFFERED_FRAME_BYTES: Final = 256 * 1024
 PIECE_BYTES: Final = 4 * LEAF_BYTES
 #: A worker that keeps no copies evicts blocks each time it has written this much.
 EVICT_AFTER_BYTES: Final = 64 * 1024 * 1024
+#: Peers other than the roots can fetch this many of the latest public blocks. The list takes about 10 MB.
+MAX_PUBLIC_BLOCKS: Final = 50_000
 
 
 class ContentLostError(SwarmError):
@@ -108,6 +111,8 @@ class Storage:
         #: The root CIDs that each fence has in the block store.
         self._pins: dict[int, set[Cid]] = {}
         self._pinned_bytes: Counter[int] = Counter()
+        #: An allowlist, because a block on disk does not show which job it belongs to.
+        self._public: FIFOCache[Cid, None] = FIFOCache(MAX_PUBLIC_BLOCKS)
         self._puts = Batches[Sequence[CompressedBlock]](self._put_batch)
 
     async def store(self, fence: int, data: bytes) -> ContentRef:
@@ -207,6 +212,16 @@ class Storage:
             await self._write(blocks)
         except StoreFull as exc:
             log.warning("blocks_not_kept", blocks=len(blocks), reason=str(exc))
+
+    async def publish(self, roots: Sequence[Cid]) -> None:
+        """Let peers other than the roots fetch this content."""
+        cids: Iterable[Cid] = roots
+        if not all(map(is_raw, roots)):
+            cids = await trio.to_thread.run_sync(self._blocks.reach, roots)
+        self._public.update(dict.fromkeys(cids))
+
+    def is_public(self, cid: Cid) -> bool:
+        return cid in self._public
 
     def keep(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
         """Store unpinned blocks for peers to fetch, if there is space. Call this from a thread."""

@@ -293,6 +293,7 @@ class Uploads:
             size_bytes=len(body) + sum(ref.size_bytes for ref in refs),
             blocks=tuple(by_cid[ref.cid] for ref in refs if ref.cid in by_cid),
             job=None if grant.task.urls else grant.task.job,
+            is_public=not grant.task.is_private,
         )
         if self._storage.keeps_copies or not record.is_self_contained:
             self._track(grant.task.job, [done.cid, *(ref.cid for ref in refs)])
@@ -452,16 +453,18 @@ class Uploads:
             await self._save_copies([record for record in records if record.key not in lost])
 
     async def _save_copies(self, records: Sequence[JournalRecord]) -> None:
-        """Store and advertise results, including their manifests, so that peers can fetch them."""
+        """Store results, including their manifests. Roots can fetch them all, and other peers the public ones."""
         blocks: list[CompressedBlock] = []
         roots: list[Cid] = []
         for record in records:
             body = record.manifest or b""
             blocks += (*record.blocks, *compress_file(body))
             contents = record.blocks if record.is_self_contained else decode_manifest(body).new_content_refs()
-            roots += (*(content.cid for content in contents), blocks[-1].cid)  # the last CID is advertised first
+            if record.is_public:
+                roots += (*(content.cid for content in contents), blocks[-1].cid)  # the last CID is advertised first
         with trio.CancelScope(shield=True):  # the root may acknowledge the results, and the worker exit, meanwhile
             await self._storage.save_copies(blocks)
+        await self._storage.publish(roots)
         self._provide(roots)
 
     def flush(self) -> None:

@@ -36,7 +36,9 @@ async def fetch(api: ApiHarness, name: str, *outcomes: UrlOutcome) -> Any:
 async def test_different_cookies_mark_baseline_request_as_changed(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         carol = await api.requester("carol")
-        cookies = [{"request": {"cookies": {"session": session}}} for session in ("a", "a", "b")]
+        cookies = [
+            {"request": {"cookies": {"session": session}}, "trust_all_workers": True} for session in ("a", "a", "b")
+        ]
         jobs = [await crawl(carol, **cookies[0])]
         assert "earlier" not in await fetch(api, "one", PAGE)
         jobs.append(await crawl(carol, since=jobs[0], **cookies[1]))

@@ -97,7 +97,7 @@ async def test_run_includes_all_parts(stage: ApiHarness) -> None:
 
 
 async def test_request_secrets_are_not_exposed(stage: ApiHarness) -> None:
-    submission = {"tasks": [PAGE], "request": {"headers": {"Authorization": "s3cret"}}}
+    submission = {"tasks": [PAGE], "request": {"headers": {"Authorization": "s3cret"}}, "trust_all_workers": True}
     added = await stage.operator.post("/v1/schedules", {**HOURLY, "submission": submission})
     assert added.status == 200
     assert "s3cret" not in str(added.body)

@@ -222,7 +222,7 @@ def wants(cids: list[Cid]) -> bytes:
     return message.SerializeToString()
 
 
-async def _never_read(_: object) -> None:
+async def _never_read(*_: object) -> None:
     await trio.sleep_forever()
 
 

@@ -70,6 +70,7 @@ JOB: Final = (
     ),
     common_options.LABEL,
     common_options.TRUSTED_ONLY,
+    common_options.TRUST_ALL_WORKERS,
     Option(
         "on-drop",
         Kind.TEXT,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +10,10 @@ import msgspec
 import pytest
 
 from harness.api import HELLO, ApiHarness, Reply, Worker, running_api
-from rendezvous.api.operator.trust import TRUST_HINT
+from rendezvous.api.operator.trust import update_trust_alerts
 from rendezvous.ledger.trust import RevokeTrust, format_invite_id
+from rendezvous.policy.privacy import TRUST_HINT
 from rendezvous.wiring import new_trusted_invite
-from swarm.wire.base import EXPOSURE_WARNING
 
 PROXY = "http://user:secret@127.0.0.1:1"
 REQUEST = {"headers": {"Authorization": "Bearer secret"}, "proxy": PROXY}
@@ -81,7 +82,6 @@ async def test_later_tasks_and_replays_keep_the_restriction(tmp_path: Path, post
         job = (await api.operator.post("/v1/jobs", {"trusted_only": True})).data["id"]
         added = (await api.operator.post("/v1/tasks", {"job": job, "tasks": [task()], "request": REQUEST})).data
         task_id = added["tasks"][0]["id"]
-        assert EXPOSURE_WARNING not in added.get("warnings", ())
         assert len((await api.operator.get("/v1/status")).data["stalls"]) == 1
         secret, invite_id = await invite(api)
         alice, bob = await api.worker("alice", invite=secret), await api.worker("bob")
@@ -100,7 +100,7 @@ async def test_later_tasks_and_replays_keep_the_restriction(tmp_path: Path, post
 
 async def test_unrestricted_job_cannot_be_restricted_later(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
-        job, _ = await submit(api, trusted_only=False)
+        job, _ = await submit(api, trusted_only=False, trust_all_workers=True)
         rejected = await api.operator.post("/v1/tasks", {"job": job, "tasks": [task(1)], "trusted_only": True})
 
         assert rejected.body["error"]["message"] == "trusted_only can only be set when a job is created"
@@ -180,21 +180,95 @@ async def test_waiting_job_is_explained_until_a_trusted_worker_is_live(tmp_path:
         )
 
 
+def post(body: bytes) -> dict[str, Any]:
+    return {"request": {"method": "POST", "body": base64.b64encode(body).decode()}}
+
+
 @pytest.mark.parametrize(
-    ("fields", "is_exposed"),
+    ("fields", "is_private"),
     [
         ({"request": {"headers": REQUEST["headers"]}}, True),
+        ({"request": {"headers": {"X-Shop-Access": "1234"}}}, True),
+        ({"request": {"cookies": {"sid": "secret"}}}, True),
         ({"request": {"proxy": PROXY}}, True),
-        ({"tasks": [task(request=REQUEST)]}, True),
-        ({"request": REQUEST, "tasks": [task(requires={"labels": ["trusted"]})]}, True),
-        ({"request": REQUEST, "trusted_only": True}, False),
-        ({"request": {"headers": {"Accept-Language": "de"}}}, False),
+        (post(b"user%5Bname%5D=ada&user%5Bpassword%5D=secret"), True),
+        (post(b'{"api_key": "1234"}'), True),
+        ({"tasks": [task(), task(1, request=REQUEST)]}, True),
+        ({"request": REQUEST, "trust_all_workers": True}, False),
+        ({"request": {"headers": {"Accept-Language": "de", "X-Requested-With": "XMLHttpRequest"}}}, False),
+        ({"request": {"proxy": "http://127.0.0.1:1"}}, False),
+        (post(b'{"q": "password", "nextPageToken": "2", "compass": "north"}'), False),
     ],
 )
-async def test_credentials_that_any_worker_can_read_cause_a_warning(
-    tmp_path: Path, fields: dict[str, Any], is_exposed: bool
-) -> None:
+async def test_credentials_need_a_trusted_worker(tmp_path: Path, fields: dict[str, Any], is_private: bool) -> None:
+    body = {"tasks": [task()], **fields}
     async with running_api(tmp_path) as api:
-        submitted = (await api.operator.post("/v1/tasks", {"tasks": [task()], **fields})).data
+        reply = await api.operator.post("/v1/tasks", body)
+        if is_private:
+            assert reply.code == "no_trusted_worker"
+            assert "swarm-root invite --trusted" in reply.body["error"]["message"]
+            assert (await api.operator.get("/v1/jobs")).data["items"] == []
+            await api.worker("alice", invite=(await invite(api))[0])
+            reply = await api.operator.post("/v1/tasks", body)
 
-    assert (EXPOSURE_WARNING in submitted["warnings"]) is is_exposed
+        job = (await api.operator.get(f"/v1/jobs/{reply.data['job']}")).data
+        assert job.get("trusted_only", False) is is_private
+        assert bool(await poll(await api.worker("bob"))) is not is_private
+
+
+async def test_credentials_restrict_an_open_job_from_then_on(tmp_path: Path, postgres_database: str) -> None:
+    async with running_api(tmp_path, ledger=postgres_database) as api:
+        job = (await api.operator.post("/v1/jobs", {})).data["id"]
+        login = {"job": job, "tasks": [task(1, request=REQUEST)]}
+        first = (await api.operator.post("/v1/tasks", {"job": job, "tasks": [task()]})).data["tasks"][0]["id"]
+        assert (await api.operator.post("/v1/tasks", login)).code == "no_trusted_worker"
+
+        alice, bob = await api.worker("alice", invite=(await invite(api))[0]), await api.worker("bob")
+        assert (await api.operator.post("/v1/tasks", login)).data["job"] == job
+        assert (await api.operator.get(f"/v1/jobs/{job}")).data["trusted_only"]
+        await api.operator.post("/v1/tasks", {"job": job, "tasks": [task(2)]})
+
+        assert [grant["task"]["id"] for grant in await poll(bob)] == [first]
+        assert [grant["task"]["is_private"] for grant in await poll(alice)] == [True, True]
+
+
+async def test_scheduled_run_with_credentials_waits_with_an_alert(tmp_path: Path) -> None:
+    schedule = {"name": "orders", "cron": "@yearly", "submission": {"tasks": [task()], "request": REQUEST}}
+    async with running_api(tmp_path) as api:
+        assert (await api.operator.post("/v1/schedules", schedule)).code == "no_trusted_worker"
+        secret, invite_id = await invite(api)
+        await api.worker("alice", invite=secret)
+        await api.operator.post("/v1/schedules", schedule)
+        await api.server.ledger.call(RevokeTrust(target=invite_id, who="olga", why=""))
+
+        job = (await api.operator.post("/v1/schedules/orders/run")).data["job"]
+        assert await poll(await api.worker("bob")) == []
+        await update_trust_alerts(api.server)
+        assert [(alert.subject, alert.hint) for alert in api.server.alerts.active] == [(job, TRUST_HINT)]
+
+        assert len(await poll(await api.worker("carol", invite=(await invite(api))[0]))) == 1
+        await update_trust_alerts(api.server)
+        assert not api.server.alerts.active
+
+
+async def test_public_store_refuses_private_jobs_and_holds_earlier_ones(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        alice = await api.worker("alice", invite=(await invite(api))[0])
+        job, _ = await submit(api)
+        api.server.ledger.store_access.is_public = True
+
+        for path, body in (
+            ("/v1/tasks", {"tasks": [task()], "request": REQUEST}),
+            ("/v1/tasks", {"tasks": [task(requires={"trusted": True})]}),
+            ("/v1/jobs", {"trusted_only": True}),
+            ("/v1/schedules", {"name": "a", "cron": "@yearly", "submission": {"tasks": [task()], "request": REQUEST}}),
+        ):
+            assert (await api.operator.post(path, body)).code == "public_store"
+        ordinary = (await api.operator.post("/v1/tasks", {"tasks": [task(1)]})).data["job"]
+        assert [grant["task"]["job"] for grant in await poll(alice)] == [ordinary]
+        assert [stall["code"] for stall in (await api.operator.get(f"/v1/jobs/{job}")).data["stalls"]] == [
+            "public_store"
+        ]
+
+        api.server.ledger.store_access.is_public = False
+        assert job in [grant["task"]["job"] for grant in await poll(alice)]

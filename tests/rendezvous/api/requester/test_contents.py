@@ -101,7 +101,8 @@ async def test_result_fetched_with_credentials_is_hidden_from_other_requesters(
         carol = await api.requester("carol")
         dave = await api.requester("dave")
         submitted = await carol.post(
-            "/v1/tasks", {"tasks": [{"kind": "noop", "urls": ["http://tea.example/"]}], **options}
+            "/v1/tasks",
+            {"tasks": [{"kind": "noop", "urls": ["http://tea.example/"]}], "trust_all_workers": True, **options},
         )
         assert submitted.status < 300, submitted.body
         hello = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))
@@ -148,7 +149,9 @@ async def test_completions_do_not_reveal_a_private_manifest_as_records(tmp_path:
     async with running_api(tmp_path) as api:
         alice, carol, dave = await api.worker("alice"), await api.requester("carol"), await api.requester("dave")
         task = {"kind": "noop", "urls": ["http://tea.example/"]}
-        await carol.post("/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}})
+        await carol.post(
+            "/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}, "trust_all_workers": True}
+        )
         (grant,) = (await alice.poll(want=1, hello=msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))))["grants"]
         private = alice.done(grant)
         await alice.poll(done=[private])
@@ -163,7 +166,9 @@ async def test_ipfs_rpc_shows_a_private_manifest_only_to_its_owner(tmp_path: Pat
     async with running_api(tmp_path) as api:
         alice, carol, dave = await api.worker("alice"), await api.requester("carol"), await api.requester("dave")
         task = {"kind": "noop", "urls": ["http://tea.example/"]}
-        await carol.post("/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}})
+        await carol.post(
+            "/v1/tasks", {"tasks": [task], "request": {"cookies": {"session": "tea"}}, "trust_all_workers": True}
+        )
         (grant,) = (await alice.poll(want=1, hello=msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))))["grants"]
         private = alice.done(grant)
         await alice.poll(done=[private])

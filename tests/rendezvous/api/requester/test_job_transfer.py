@@ -251,7 +251,7 @@ async def test_pauses_and_settings_are_kept_and_omissions_are_named(old: ApiHarn
     schedule = {"name": "daily", "cron": "0 0 1 1 *", "submission": {"tasks": [{"kind": "noop"}]}}
     await carol.post("/v1/schedules", schedule)
     await carol.post("/v1/schedules/daily/run")
-    await start(carol, request={"cookies": {"session": "s3cret"}})
+    await start(carol, request={"cookies": {"session": "s3cret"}}, trust_all_workers=True)
     await start(carol, job=(await carol.post("/v1/jobs", {})).data["id"])
     lines, summary = await export(old), await summarize(old)
 

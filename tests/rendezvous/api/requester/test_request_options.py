@@ -18,7 +18,11 @@ NEWER = msgspec.structs.replace(HELLO, labels=(REQUESTS_LABEL,))
 def search(query: str, **options: Any) -> dict[str, Any]:
     body = base64.b64encode(query.encode()).decode()
     request = {"method": "POST", "body": body, "headers": {"Authorization": "s3cret"}, **options}
-    return {"tasks": [{"kind": "noop", "urls": ["http://h.example/search"]}], "request": request}
+    return {
+        "tasks": [{"kind": "noop", "urls": ["http://h.example/search"]}],
+        "request": request,
+        "trust_all_workers": True,
+    }
 
 
 async def test_request_options_affect_dedupe_and_stay_private(tmp_path: Path) -> None:

@@ -58,7 +58,7 @@ class Crawl:
         self.start = start.id
         crawl = CrawlRules(start=(f"{SITE}/",), **rules)
         job = {"job": self.job, "job_named": False, "name": None, "crawl": crawl, "request": request}
-        world.apply(Submit(owner="owner", tasks=(start,), **job))
+        world.apply(Submit(owner="owner", tasks=(start,), trust_all_workers=True, **job))
 
     def fetch(self) -> tuple[str, LeaseRef] | None:
         """Claim the next page."""

@@ -272,6 +272,7 @@ def test_request_options_are_encrypted_and_reused_across_runs(world: World) -> N
             job_named=False,
             name=None,
             tasks=(new_task(spec={REQUEST_DIGEST_KEY: "aa"}),),
+            trust_all_workers=True,
         )
         world.apply(start_op(run, submit=submit))
         (grant,) = world.poll(ALICE, want=1, partial=True).granted
@@ -292,7 +293,9 @@ def test_run_is_reloaded_if_request_options_changed(world: World) -> None:
 
     def submit(digest: str) -> Submit:
         tasks = (new_task(spec={REQUEST_DIGEST_KEY: digest}),)
-        return Submit(owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks)
+        return Submit(
+            owner="owner", job=str(uuid_utils.uuid7()), job_named=False, name=None, tasks=tasks, trust_all_workers=True
+        )
 
     assert world.apply(start_op(run, submit=submit("aa"))) is NotStarted.NOT_DUE
     assert world.apply(start_op(manual, submit=submit("aa"), by_hand=True)) is NotStarted.NOT_DUE

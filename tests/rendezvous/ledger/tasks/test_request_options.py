@@ -29,7 +29,17 @@ def world(database: str) -> Iterator[World]:
 def submit(world: World, job: str, *, digest: str = "aa", job_named: bool = False) -> str:
     task = new_task(spec={REQUEST_DIGEST_KEY: digest})
     request = (digest, msgspec.json.encode(OPTIONS).decode())
-    world.apply(Submit(owner="owner", job=job, job_named=job_named, name=None, tasks=(task,), request=request))
+    world.apply(
+        Submit(
+            owner="owner",
+            job=job,
+            job_named=job_named,
+            name=None,
+            tasks=(task,),
+            request=request,
+            trust_all_workers=True,
+        )
+    )
     return task.id
 
 
