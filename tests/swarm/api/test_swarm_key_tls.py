@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 import trio
 from cryptography import x509
 
+from swarm.api.failover import Failover
 from swarm.api.http import ApiHttp
 from swarm.api.profile import Profile, read_profile, write_profile
 from swarm.api.session import run_session
@@ -230,6 +232,24 @@ async def test_client_fails_over_to_a_root_with_the_same_key_only(tmp_path: Path
             first.canned_responses["/v1/status"] = (503, refusal("shutting_down"))
             assert await trio.to_thread.run_sync(client.status) == {"root": second.url}
         assert impostor.requested_paths == []
+
+
+async def test_plain_login_that_knows_the_swarm_key_moves_to_https(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with open_stub_server() as root:
+        root.seed = SEED
+        settings = (await trio.to_thread.run_sync(partial(httpx.get, f"{root.url}/settings", trust_env=False))).content
+    transport = httpx.MockTransport(lambda _: httpx.Response(200, content=settings, headers={ROOTS_HEADER: "cluster"}))
+    file = tmp_path / "roots.json"
+    log_in = partial(Failover, "http://root.example:8765", "secret", file=file, on_headers=print, transport=transport)
+    monkeypatch.setenv("SWARM_PLAIN_HTTP", "on")
+    with closing(log_in()) as before:
+        before.choose().send("GET", "/v1/status")
+        before.refresh()
+    monkeypatch.delenv("SWARM_PLAIN_HTTP")
+    with closing(log_in()) as after:
+        assert (after.choose().url, after.choose().key_id) == ("https://root.example:8765", KEY_ID)
 
 
 async def test_queue_enrols_and_polls(tmp_path: Path) -> None:
