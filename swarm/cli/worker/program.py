@@ -305,8 +305,8 @@ def exit_code(error: SwarmError) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the program and return its exit code. ``arguments`` defaults to the process's arguments."""
+    hide_arguments(_INVITE)
     if arguments is None:
-        hide_arguments(_INVITE)
         fork_if_init()
         configure_process(supports_windows=True)
     args = list(sys.argv[1:] if arguments is None else arguments)
