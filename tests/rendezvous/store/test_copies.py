@@ -16,6 +16,7 @@ from harness.patience import TEST_TIMEOUT_S
 from rendezvous.store import copies
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.directory import DirectoryStore
+from rendezvous.wiring import new_trusted_invite
 from swarm.content.cid import raw_cid
 from swarm.errors import IpfsUnreachable
 from swarm.model import Cid
@@ -157,3 +158,19 @@ async def test_corrupt_manifest_does_not_block_others(tmp_path: Path, monkeypatc
         job.cancel()
         with contextlib.suppress(asyncio.CancelledError):
             await job
+
+
+async def test_manifests_of_private_jobs_are_not_copied(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        secret, invite = new_trusted_invite(expires_in_s=60)
+        await api.server.ledger.call(invite)
+        worker, store = await api.worker("bob", invite=secret), FlakyStore(tmp_path / "kubo")
+        await api.operator.post("/v1/tasks", {"tasks": [{"kind": "noop"}], "trusted_only": True})
+        (grant,) = (await worker.poll(want=1))["grants"]
+        assert "error" not in (await worker.poll(done=[worker.done(grant)]))["outcomes"][0]
+        public = await complete(api, worker, 1)
+
+        async with copying(api, store, tmp_path / "copies.json"):
+            await eventually(lambda: public[0] in store.puts)
+
+    assert store.puts == public

@@ -1,0 +1,39 @@
+"""Tests for the detection of a Kubo node that could share its blocks. Every node here stays on loopback."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from harness.services.kubo import running_kubo
+from rendezvous.policy.privacy import StoreAccess
+from rendezvous.store.kubo import open_kubo_store
+
+pytestmark = pytest.mark.kubo
+
+PEER = "12D3KooWB5UvRuFzdMFLkboY7uF3J7ThjH8FF4g2UgPHEsy9uonB"
+#: Only enough for the root to start.
+RESTRICTED = {"root": {"AuthSecret": "bearer:hunter2", "AllowedPaths": ["/api/v0/id", "/api/v0/version"]}}
+
+
+@pytest.mark.parametrize(
+    ("settings", "is_public"),
+    [
+        ({}, False),
+        ({"Routing.Type": "dhtserver"}, True),
+        ({"Peering.Peers": [{"ID": PEER, "Addrs": []}]}, True),
+        ({"API.Authorizations": RESTRICTED}, True),
+    ],
+)
+async def test_node_is_closed_only_if_it_shows_that_it_seeks_no_peers(
+    tmp_path: Path, settings: dict[str, object], is_public: bool
+) -> None:
+    configuration = {name: json.dumps(value) for name, value in settings.items()}
+    access = StoreAccess(is_public=not is_public)
+    with running_kubo(tmp_path / "kubo", configuration=configuration, secret="hunter2") as kubo:
+        async with open_kubo_store(kubo.multiaddr, authorization="Bearer hunter2") as store:
+            await store.check_access(access)
+
+    assert access.is_public is is_public
