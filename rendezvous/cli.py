@@ -590,8 +590,10 @@ def list_keys(settings: RootSettings) -> None:
     The keys themselves cannot be shown, because only their hashes are stored.
     """
     find_data_directory(settings)
-    for key in read_ledger(settings, lambda reader: reader.api_keys()):
-        print_text(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else 'active'}")
+    rows = read_ledger(settings, lambda reader: [(key, reader.is_suspended(key)) for key in reader.api_keys()])
+    for key, is_suspended in rows:
+        status = "suspended" if is_suspended else "active"
+        print_text(f"{key.role}\t{key.owner}\t{'revoked' if key.revoked else status}")
 
 
 @keys.command(name="revoke", examples=[("revoke alice's keys", 'swarm-root keys revoke alice --why "left the team"')])

@@ -168,7 +168,12 @@ async def serve_hub(
     while is_locked(data):  # noqa: ASYNC110 -- the previous program's root is still stopping
         await asyncio.sleep(_UNLOCK_INTERVAL_S)
     settings = RootSettings(
-        data=data, bind=Bind(host="127.0.0.1", port=0), public_url=ROOT_URL, p2p=False, newcomer_budget=0
+        data=data,
+        bind=Bind(host="127.0.0.1", port=0),
+        public_url=ROOT_URL,
+        p2p=False,
+        newcomer_budget=0,
+        is_private=True,
     )
     await root.serve(settings, ready=lambda _: on_ready(started[0]), stop=stop, beside=serve_hosts)
 

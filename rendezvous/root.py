@@ -557,6 +557,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         trusted_workers=frozenset(settings.trusted_worker),
         archive_after_s=settings.archive_after,
         recovery_waits=settings.recovery_waits,
+        has_operator=not (settings.local or settings.is_private),
         agent=user_agent(settings.contact, role="root"),
         # Every root has the seed, but a copy of the ledger does not contain it.
         request_key=hmac.digest(directory.seed, b"task-swarm requests", hashlib.sha256),

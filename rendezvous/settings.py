@@ -451,6 +451,8 @@ class RootSettings:
     )
     #: Not an option: only the program that starts the root can set it.
     recovery_waits: RecoveryWaits = attrs.field(factory=RecoveryWaits)
+    #: Not an option: True for the root that a program runs for its own hosts.
+    is_private: bool = False
     #: Set by ``with_sharing``: the root listens on all interfaces because of ``--share``.
     is_shared: bool = False
     #: Set by ``with_sharing``: ``public_url`` is this machine's address at start-up, which may change.

@@ -38,6 +38,7 @@ from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, LeaseRef, SaveWorkerStatus, SeenWorker, Submit
 from rendezvous.ledger.recovery import AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.rollback import CheckMark, CheckVoucher
+from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.tasks.spot_checks import FUNDS_SPENT
 from rendezvous.money.ops import AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
 from rendezvous.money.reader import MoneyReader
@@ -325,7 +326,7 @@ class RestoreSimulation(Simulation):
             await self.recover()
 
     async def recover(self) -> None:
-        """Do what the reconciler and the recovery service do in each sweep."""
+        """Do what the reconciler and the recovery service do in each sweep, and confirm access."""
         checker = NonceChecker(WorldLedger(self.world), self.chain, ROOT)
         await checker.check(force=self.world.core.awaits_nonce_check)
         importer = EventImporter(WorldLedger(self.world), self.on_chain())
@@ -335,6 +336,7 @@ class RestoreSimulation(Simulation):
                 self.final_block = max(self.final_block, self.sender.seen.final)
         while self.world.apply(AdvanceRecovery()):
             pass
+        self.world.apply(ConfirmAccess(who="operator"))
 
     def limit_reorg(self, depth: int) -> int:
         """Keep the blocks that were imported as final."""

@@ -65,6 +65,7 @@ DELIVERY_FAILED: Final = "delivery_failed"
 DELIVERY_INCOMPLETE: Final = "delivery_incomplete"
 #: Raised by ``rendezvous.recovery.service``.
 LEDGER_WENT_BACK: Final = "ledger_went_back"
+ACCESS_SUSPENDED: Final = "access_suspended"
 RECOVERY_WAITS: Final = "recovery_waits"
 RECOVERY_EXCESS: Final = "recovery_excess"
 RECOVERY_UNKNOWN: Final = "recovery_unknown_escrow"
@@ -74,6 +75,7 @@ DROPPED: Final = "field_dropped"
 #: Alerts that every root in a cluster raises, because they all see the same events. Only one root delivers them.
 CLUSTER_WIDE_ALERTS: Final = frozenset(
     {
+        ACCESS_SUSPENDED,
         LEDGER_WENT_BACK,
         SUCCESS_LOW,
         EXECUTOR_ERRORS,

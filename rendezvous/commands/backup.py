@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from rendezvous.commands.access import print_confirm_step
 from rendezvous.commands.base import apply, find_data_directory, options, print_text
 from rendezvous.commands.ledger import existing_ledger
 from swarm.errors import LedgerUnavailable
@@ -87,6 +88,8 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
     automatically, even at a new URL, as long as they can reach a peer of the swarm. The original root exits if it is
     started again.
 
+    Keys, permissions and new work are suspended until you run `swarm-root recovery confirm`.
+
     The ledger must be the same type of database, SQLite or PostgreSQL, as the one that was backed up.
 
     To test a backup without replacing the original, pass --inspect.
@@ -116,6 +119,7 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
     print_text(
         "if the swarm pays workers, paid work waits until all payments are accounted for; see swarm-root recovery"
     )
+    print_confirm_step(settings, engine)
 
 
 @click.command(

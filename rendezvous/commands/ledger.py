@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import click
 
+from rendezvous.commands.access import print_confirm_step
 from rendezvous.commands.base import open_ledger_engine, options, print_text
 from rendezvous.commands.help import Group
 from swarm.errors import ConfigurationError
@@ -101,7 +102,8 @@ def restore(settings: RootSettings, file: Path) -> None:
     """Replace the ledger with the snapshot in FILE.
 
     Stop all roots first. Changes made since the snapshot are lost, and tasks completed since then run again. A paid
-    swarm checks the chain first, so that nothing is paid twice.
+    swarm checks the chain first, so that nothing is paid twice. Keys, permissions and new work are suspended until you
+    run `swarm-root recovery confirm`.
     """
     from rendezvous.ledger.backup import restore as restore_ledger
     from swarm.protocol.identity import lock_directory
@@ -111,6 +113,7 @@ def restore(settings: RootSettings, file: Path) -> None:
         with lock:
             restore_ledger(engine, file)
     print_text(f"restored the ledger at {ledger_name} from {file}")
+    print_confirm_step(settings, engine)
 
 
 @contextlib.contextmanager

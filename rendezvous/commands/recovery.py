@@ -13,7 +13,8 @@ import click
 import msgspec
 import orjson
 
-from rendezvous.commands.base import apply, confirm, options, print_text, read_money
+from rendezvous.commands.access import confirm_access
+from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger, read_money
 from rendezvous.commands.help import Group
 from rendezvous.policy.recovery import MAX_GRACE_S
 from rendezvous.settings import RootSettings
@@ -59,8 +60,13 @@ def recovery(context: click.Context, settings: RootSettings, as_json: bool) -> N
     if as_json:
         click.echo(_format_json(report))
         return
+    steps = list(_list_next_steps(report))
+    is_suspended = read_ledger(settings, lambda reader: reader.is_access_suspended())
+    if is_suspended:
+        click.echo("Keys and new work are suspended until you confirm them. Otherwise:")
+        steps.insert(0, ("To review and confirm access:", "confirm"))
     _print_report(report)
-    for purpose, command in _list_next_steps(report):
+    for purpose, command in steps:
         click.echo(f"\n{textwrap.fill(purpose, _WIDTH)}\n  {_format_command(settings, command)}")
 
 
@@ -114,6 +120,9 @@ def release(settings: RootSettings) -> None:
     print_text(f"queued: the root will reclaim {show_wei(report.unknown_wei)}{when}")
     for line in _describe_locked(report):
         print_text(f"  {line}")
+
+
+recovery.add_command(confirm_access)
 
 
 def _read_report(settings: RootSettings) -> Report:

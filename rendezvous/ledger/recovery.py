@@ -7,6 +7,7 @@ hands out work again:
    are reserved for it (``tasks.reservations``).
 2. All work waits for a *grace period*, which starts when the first worker returns.
 3. Paid work waits until every payment is accounted for, or the operator resumes it (``rendezvous.money.recovery``).
+4. New work and existing keys wait until the operator confirms them (``suspension``).
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import IN_GRACE, OPERATION, PAID_WORK_WAITS, RECOVERIES, WAITS_FOR_RECOVERY
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.suspension import suspend_access
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.reservations import end_lapsed_reservations, reserve
@@ -151,6 +153,8 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
     tx.db.run(_AWAIT_STATEMENTS, since=backup_at - ACTIVE_S)
     tx.next(RECOVERIES)
     tx.set_counter(IN_GRACE, 1)
+    if cause not in (Cause.NONCE, Cause.LATE_TRANSACTION):  # these do not show that commits were lost
+        suspend_access(tx)
     why = "" if cause is Cause.RESTORE else f"found a {cause.replace('_', ' ')} that the ledger does not know"
     log_action(tx, who=RECOVERY, action="restored", subject="swarm", why=why)
     for row in leased:
@@ -169,6 +173,9 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
 
 def confirm_rollback(tx: Transaction, cause: Cause) -> None:
     """Record that the unknown nonce that started the recovery was the root's own."""
+    state = load_state(tx)
+    if state is not None and state.cause == Cause.NONCE:
+        suspend_access(tx)
     tx.db.run(_CONFIRM, cause=cause.value)
 
 

@@ -44,6 +44,7 @@ class LedgerSettings:
         programs: the programs that share a local swarm.
         store_access: whether outsiders can read the results. If they can, no private task is accepted or granted.
         agent: the root's User-Agent, which workers send for tasks that share cookies.
+        has_operator: False for a root that a program runs, whose access nobody revokes or could confirm.
     """
 
     host_rate_per_s: float = HOST_RATE_PER_S
@@ -65,6 +66,7 @@ class LedgerSettings:
     programs: LocalPrograms = attrs.field(factory=LocalPrograms, eq=False)
     store_access: StoreAccess = attrs.field(factory=StoreAccess, eq=False)
     agent: str | None = None
+    has_operator: bool = True
 
     def list_trusted(self) -> frozenset[Address]:
         """Return the workers that are trusted without an invite, including those of a local swarm's programs."""

@@ -8,9 +8,17 @@ from typing import Final
 
 import structlog
 
-from rendezvous.alerts.watch import LEDGER_WENT_BACK, RECOVERY_EXCESS, RECOVERY_UNKNOWN, RECOVERY_WAITS
+from rendezvous.alerts.watch import (
+    ACCESS_SUSPENDED,
+    LEDGER_WENT_BACK,
+    RECOVERY_EXCESS,
+    RECOVERY_UNKNOWN,
+    RECOVERY_WAITS,
+)
+from rendezvous.api.operator.workers import sync_trusted_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
+from rendezvous.ledger.suspension import CONFIRM_COMMAND
 from rendezvous.money.reader import MoneyReader, read_money
 from rendezvous.money.recovery.report import Report
 from rendezvous.policy.recovery import RecoveryWaits
@@ -39,12 +47,14 @@ _HINT: Final = "run swarm-root recovery for the details and the next step"
 async def run_recovery(server: ApiServer, *, has_chain: bool, waits: RecoveryWaits) -> None:
     """Advance the recovery until cancelled. Late workers can report at any time."""
     previous, interval_s, report_due_at = None, MIN_INTERVAL_S, 0.0
+    is_suspended = False
     while True:
         report = previous
         try:
             while await server.ledger.call(AdvanceRecovery()):
                 report_due_at = 0.0
                 server.waker.wake_all()
+            is_suspended = await _follow_suspension(server, was_suspended=is_suspended)
             if server.clock() >= report_due_at:
                 report = await read_money(server.ledger, MoneyReader.recovery_report, now=server.ledger.now())
                 report_due_at = server.clock() + (IDLE_INTERVAL_S if report is None or report.is_over else 0.0)
@@ -61,6 +71,22 @@ async def run_recovery(server: ApiServer, *, has_chain: bool, waits: RecoveryWai
             interval_s = MIN_INTERVAL_S
         previous = report
         await asyncio.sleep(interval_s)
+
+
+async def _follow_suspension(server: ApiServer, *, was_suspended: bool) -> bool:
+    """Return whether access is suspended, and act on a change. The operator confirms it from another process."""
+    is_suspended = await server.ledger.read(lambda reader: reader.is_access_suspended(), brief=True)
+    if is_suspended:
+        message = "keys, permissions and new work are suspended, because some may have been revoked since the backup"
+        server.alerts.begin(ACCESS_SUSPENDED, message, hint=f"review and confirm them with: {CONFIRM_COMMAND}")
+    else:
+        server.alerts.end(ACCESS_SUSPENDED)
+    if is_suspended != was_suspended:
+        server.keys.clear_cache()
+        await sync_trusted_workers(server)
+        server.schedules_changed.set()
+        server.waker.wake_all()
+    return is_suspended
 
 
 def _update_rollback_alert(server: ApiServer, report: Report | None) -> None:

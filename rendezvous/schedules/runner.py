@@ -79,6 +79,8 @@ class Scheduler:
         Raises:
             LedgerUnavailable: The ledger is unavailable.
         """
+        if await self._ledger.read(LedgerReader.is_access_suspended, brief=True):  # an owner may have been revoked
+            return POLL_S
         cluster = self._ledger.cluster
         standby_s = 0.0 if cluster.holds(LeaderRole.REAPER) else STANDBY_S
         while runs := await self._ledger.read(partial(LedgerReader.due_runs, now=self._ledger.now() - standby_s)):

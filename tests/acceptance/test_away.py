@@ -96,6 +96,7 @@ def test_workers_find_restored_root_and_old_root_exits(scene: Scene, accepted: b
         root.kill()
         release_pages.set()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+        swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
 
         second = scene.root(*options, name="second", waits=AWAIT_WORKERS)
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
@@ -129,6 +130,7 @@ def test_offline_worker_finds_moved_root_with_old_link(scene: Scene, joined: boo
     swarm_root("backup", scene.directory / "backup", "--data", root.data)
     root.kill()
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+    swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
     second = scene.root(name="second")
 
     def is_ready(worker: Worker) -> bool:
@@ -160,6 +162,7 @@ def test_killed_worker_resubmits_results_accepted_after_backup(scene: Scene) -> 
         alice.kill()
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+        swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
         second = scene.root(*options, name="second", port=root.port, waits=AWAIT_WORKERS)
         alice.start()
         until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
@@ -188,6 +191,7 @@ def test_cross_checked_pages_are_not_refetched_after_restore(scene: Scene) -> No
         root.api.wait_done(job)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+        swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
         second = scene.root(*options, name="second", port=root.port, waits=AWAIT_WORKERS)
         for worker in workers:
             until(lambda: len(worker.process.events("result_kept")) == PAGES, "both workers to report their results")  # noqa: B023 -- called at once

@@ -147,6 +147,7 @@ def test_replaced_root_reports_its_successor(scene: Scene) -> None:
     code, findings = _doctor(scene, "--data", str(root.data))
     assert (code, findings["root"]["next_step"]) == (1, restart_command(root))
 
+    run("swarm-root", "recovery", "confirm", "--yes", "--data", str(scene.directory / "second-data")).check_returncode()
     second = scene.root(name="second")
     alice.root = second
     until(lambda: (alice.listing() or {}).get("status") == "ready", "alice to find the root")

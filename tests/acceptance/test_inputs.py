@@ -87,6 +87,7 @@ def test_call_that_did_not_fit_is_retried_on_a_restored_root(scene: Scene, model
     swarm_root("backup", scene.directory / "backup", "--data", root.data)
     root.kill()
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+    swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
 
     second = scene.root("--p2p", "off", name="second", waits=AWAIT_NOBODY)
     scene.worker(second, *WORKER, name="large")

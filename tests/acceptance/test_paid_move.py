@@ -43,6 +43,7 @@ def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> Non
 
     root.kill()
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+    swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
     second = scene.root(*paid.options, name="second", port=root.port, waits=AWAIT_WORKERS)
     until(lambda: alice.process.events("root_restored"), "alice to detect the restore")
     swarm_root("resume", "--data", second.data)

@@ -56,6 +56,7 @@ class Swarm:
     def restore(self, waits: RecoveryWaits = AWAIT_WORKERS) -> None:
         self.root.kill()
         swarm_root("restore", self.scene.directory / "backup", "--data", self.scene.directory / "second-data")
+        swarm_root("recovery", "confirm", "--yes", "--data", self.scene.directory / "second-data")
         self.root = self.scene.root(*self.options, name="second", port=self.root.port, waits=waits)
         swarm_root("resume", "--data", self.root.data)
 

@@ -7,6 +7,7 @@ import json
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import pytest
 
@@ -32,6 +33,13 @@ def paid(hardhat: Hardhat, scene: Scene) -> Iterator[Paid]:
 def list_alerts(root: Root) -> set[str]:
     reply = root.api.call("GET", "/v1/alerts")
     return {alert["code"] for alert in reply.ok()["items"]} if reply.status == 200 else {"unavailable"}
+
+
+def confirm_after_alert(root: Root, code: str, *ledger: str) -> None:
+    """Wait for an alert, and confirm access. Until then, the operator's key may be unable to list the alerts."""
+    confirm = partial(run, "swarm-root", "recovery", "confirm", "--yes", "--data", str(root.data), *ledger)
+    until(lambda: confirm().returncode == 0 and code in list_alerts(root), f"the alert {code}", guard=[root.process])
+    confirm().check_returncode()
 
 
 def copy_directory(root: Root) -> Callable[[], None]:
@@ -87,7 +95,7 @@ def check_paid_job_balances(
     pay_out()
     alice.process.stop()
     go_back()
-    until(lambda: "recovery_waits" in list_alerts(root), "the recovery", guard=[root.process])
+    confirm_after_alert(root, "recovery_waits", *ledger)
     bob = scene.worker(root, *LOCAL, name="bob")
     until(lambda: root.process.events("grace_period_ended"), "the end of the grace period", guard=[root.process])
 
@@ -97,6 +105,7 @@ def check_paid_job_balances(
     assert root.api.job(job)["counts"] == {"pending": TASKS}
 
     alice.start()
+    confirm_after_alert(root, "ledger_went_back", *ledger)
     pay_out()
     assert [paid.ether(worker.address or "") for worker in (alice, bob)] == [TASKS * REWARD, 0]
     assert bob.process.events("task_completed") == []
@@ -174,6 +183,7 @@ def test_vanished_job_is_reported_when_its_worker_returns_although_the_ledger_ha
     assert (root.api.call("GET", f"/v1/jobs/{lost}").status, list_alerts(root)) == (404, set())
 
     restart(alice)
+    confirm_after_alert(root, "ledger_went_back")
     until(lambda: list_alerts(root) == {"ledger_went_back"}, "the alert", guard=[root.process])
     assert "its ledger went back" in " ".join(swarm_root("recovery", "--data", root.data).split())
     finish_job(root, 1)
@@ -192,5 +202,6 @@ def test_restored_root_stops_the_original_without_peers_unless_it_is_for_inspect
     assert original.api.call("POST", "/v1/successor", settings).status == 409
 
     swarm_root("restore", scene.directory / "backup", "--data", scene.directory / "second-data")
+    swarm_root("recovery", "confirm", "--yes", "--data", scene.directory / "second-data")
     scene.root(*LOCAL, name="second")
     until(lambda: original.process.code == 2, "the original to exit")

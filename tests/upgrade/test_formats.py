@@ -72,7 +72,10 @@ def _restore(dump: Path, database: str) -> None:
 
 def _start_root(scene: Scene, home: Path, *options: str) -> Root:
     (home / recorded.ROOT_DATA).rename(scene.directory / "root-data")
-    return scene.root(*recorded.ROOT_OPTIONS, *options, waits=AWAIT_NOBODY)  # the recorded workers never return
+    root = scene.root(*recorded.ROOT_OPTIONS, *options, waits=AWAIT_NOBODY)  # the recorded workers never return
+    if home.name == "postgresql":  # its ledger was restored
+        run("swarm-root", "recovery", "confirm", "--yes", "--data", str(root.data), *options).check_returncode()
+    return root
 
 
 def _check_responses(root: Root, home: Path) -> None:

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
+from harness.preloaded import run
 from harness.scene import AWAIT_NOBODY, Scene, until
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
@@ -35,6 +36,7 @@ def open_recorded_swarm(request, archive_name, ledger, options=ROOT_OPTIONS):
         engine = open_engine(database)
         restore(engine, home / "ledger.pgdump")
         engine.dispose()
+        run("swarm-root", "recovery", "confirm", "--yes", "--ledger", database).check_returncode()
         options += ("--ledger", database)
     with Scene(home) as scene:
         yield scene.root(*options, waits=AWAIT_NOBODY)

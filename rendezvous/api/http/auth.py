@@ -16,10 +16,12 @@ import attrs
 from rendezvous.api.http.request import Caller
 from rendezvous.ledger.models.admin_ops import PutInvite
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.suspension import CONFIRM_COMMAND
 from swarm.model import Refusal, RefusalCode, Role
 
 if TYPE_CHECKING:
     from rendezvous.ledger.ledger import Ledger
+    from rendezvous.ledger.reader import LedgerReader
     from rendezvous.ledger.readers.workers import KeyRow
 
 #: Cache lifetime of a lookup, and so the longest that a revoked key keeps working.
@@ -91,12 +93,15 @@ class Keys:
         entry = self._cache.get(digest)
         if entry is not None and entry.expires_at > now:
             return entry.caller
-        row = await self._ledger.read(lambda reader: reader.key(digest), brief=True)
+        row, is_suspended = await self._ledger.read(lambda reader: _look_up(reader, digest), brief=True)
         if row is None:  # not cached, so that guessed keys cannot evict valid ones
             self._cache.pop(digest, None)
             return Refusal(
                 RefusalCode.UNAUTHORIZED, "unknown API key; check that it is complete and belongs to this swarm"
             )
+        if is_suspended:  # not cached, so that the key works as soon as it is confirmed
+            message = f"the root was restored; this key is suspended until the operator runs: {CONFIRM_COMMAND}"
+            return Refusal(RefusalCode.FORBIDDEN, message)
         caller: Caller | Refusal
         if row.revoked:
             caller = _revoked_error(row)
@@ -117,6 +122,11 @@ class Keys:
     def clear_cache(self) -> None:
         """Clear the cache after keys were replaced or revoked."""
         self._cache.clear()
+
+
+def _look_up(reader: LedgerReader, digest: bytes) -> tuple[KeyRow | None, bool]:
+    row = reader.key(digest)
+    return row, row is not None and reader.is_suspended(row)
 
 
 def _revoked_error(row: KeyRow) -> Refusal:

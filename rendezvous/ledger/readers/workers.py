@@ -9,13 +9,14 @@ import attrs
 import orjson
 
 from rendezvous.ledger.accounts import LOGOUT
-from rendezvous.ledger.db.counters import ERA
+from rendezvous.ledger.db.counters import ERA, RESTORED_FENCE, SUSPENDED_BEFORE
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import decode_losses, decode_requirements
 from rendezvous.ledger.models.views import seen_worker
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.suspension import is_key_suspended
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
 from rendezvous.policy.spot_checks import WINDOW_S
@@ -36,6 +37,7 @@ class KeyRow:
     instance: str | None
     payout: Address | None
     revoked: bool
+    created_at: float
     #: The operator and the reason, if the owner was revoked.
     revoked_by: str | None = None
     revoked_why: str | None = None
@@ -81,7 +83,7 @@ class WorkerReader(Reader):
     def key(self, digest: bytes) -> KeyRow | None:
         """Look up an API key by its hash."""
         sql = """
-            SELECT role, api_keys.owner, instance, payout, revoked_at, who, why
+            SELECT role, api_keys.owner, instance, payout, created_at, revoked_at, who, why
             FROM api_keys LEFT JOIN revocations ON revocations.owner = api_keys.owner
             WHERE digest = :digest
         """
@@ -96,11 +98,28 @@ class WorkerReader(Reader):
     def api_keys(self) -> list[KeyRow]:
         """Return all API keys, ordered by role and owner."""
         sql = """
-            SELECT role, api_keys.owner, instance, payout, revoked_at, who, why
+            SELECT role, api_keys.owner, instance, payout, created_at, revoked_at, who, why
             FROM api_keys LEFT JOIN revocations ON revocations.owner = api_keys.owner
             ORDER BY role, api_keys.owner
         """
         return list(map(_key, self._database.rows(sql)))
+
+    def is_access_suspended(self) -> bool:
+        """Return whether the operator has yet to confirm access after a restore or a rollback."""
+        return bool(self._read_counter(RESTORED_FENCE) or self._read_counter(SUSPENDED_BEFORE))
+
+    def is_suspended(self, key: KeyRow) -> bool:
+        """Return whether a key is refused until then. Workers keep theirs, so that they can deliver and be paid."""
+        if key.role is Role.WORKER or key.revoked:
+            return False
+        if self._read_counter(RESTORED_FENCE):  # the first transaction has yet to begin the recovery
+            return True
+        return is_key_suspended(key.created_at, suspended_before=self._read_counter(SUSPENDED_BEFORE))
+
+    def list_open_invites(self, *, now: float) -> list[tuple[int, float]]:
+        """Return the remaining uses and the expiry of each ordinary invite that still admits workers."""
+        sql = "SELECT uses_left, expires_at FROM invites WHERE uses_left > 0 AND expires_at > :now ORDER BY expires_at"
+        return [(row.uses_left, row.expires_at) for row in self._database.rows(sql, now=now)]
 
     def has_login_ended(self, login: str, *, era: int) -> bool:
         """Return whether the user of a dashboard login has logged out, or a recovery has begun since it was created."""
@@ -121,6 +140,8 @@ class WorkerReader(Reader):
 
     def trusted_addresses(self) -> frozenset[Address]:
         """Return the addresses of the workers that the operator trusts."""
+        if self.is_access_suspended():
+            return self._settings.list_trusted()
         return self._settings.list_trusted() | {invite.address for invite in self.trusted_invites() if invite.address}
 
     def workers(self, *, seen_since: float = 0.0) -> list[SeenWorker]:
@@ -306,6 +327,7 @@ def _key(row: Any) -> KeyRow:
         instance=row.instance,
         payout=row.payout,
         revoked=row.revoked_at is not None,
+        created_at=row.created_at,
         revoked_by=row.who,
         revoked_why=row.why,
     )

@@ -13,6 +13,7 @@ from typing import Any, Final
 import attrs
 import orjson
 
+from rendezvous.ledger.db.counters import SUSPENDED_BEFORE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.state.context import TransactionContext
@@ -180,6 +181,8 @@ class RuleCache:
     @cached_property
     def trusted(self) -> frozenset[Address]:
         """The addresses of the workers that the operator trusts, through ``--trusted-worker`` or an invite."""
+        if self._tx.counter(SUSPENDED_BEFORE):
+            return self._tx.settings.list_trusted()
         return self._tx.settings.list_trusted() | {address for (address,) in self._tx.db.rows(TRUSTED)}
 
     def clear_trusted(self) -> None:

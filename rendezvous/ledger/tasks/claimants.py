@@ -20,6 +20,7 @@ from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.rules import RECORD, budget_of
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.suspension import check_suspension
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.faults import check_faults, has_better_worker, is_suspected
 from rendezvous.ledger.tasks.report import PollState
@@ -281,8 +282,10 @@ class Claimants:
         )
 
     def _check_conduct(self, poll: PollState, requirements: Requirements, host: str | None) -> Refusal | None:
-        """Reject a worker because of its earlier results or failures."""
+        """Reject a worker because of its earlier results or failures, or because it may have been revoked."""
         worker = poll.worker
+        if refusal := check_suspension(self._tx, requirements, worker.n):
+            return refusal
         if refusal := check_spot_check_rules(self._tx, requirements, worker, host=host):
             return refusal
         return check_faults(self._tx, worker.n, requirements, held_scopes=self.by_worker[worker.n].held_scopes)

@@ -19,6 +19,7 @@ from rendezvous.ledger.backup import COUNTER_GAP
 from rendezvous.ledger.cluster.registry import register
 from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.money.ops import ClaimSender
 from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.report import ResumePaidWork
@@ -67,6 +68,7 @@ def test_restore_returns_ledger_to_backup_state(world: World, data: Path, tmp_pa
     assert world.complete(ALICE, before) is Status.COMPLETED  # the backup contains this lease
     world.submit_one()
     world.now += MAX_GRACE_S
+    world.apply(ConfirmAccess(who="operator"))
     (after_restore,) = world.claim(BOB)
     assert after_restore.fence > after_backup.fence + COUNTER_GAP // 2  # fences issued after the backup are not reused
     assert world.events[0].id > COUNTER_GAP
@@ -107,6 +109,7 @@ def test_restored_root_without_key_attributes_debt_to_last_payer(world: World, d
     world.submit(new_task(reward_wei=5), settle=Settle.CHANNEL)
     world.poll(ALICE)
     world.now += MAX_GRACE_S
+    world.apply(ConfirmAccess(who="operator"))
     assert world.apply(ResumePaidWork(who="operator", max_wei=5)) is None
     (lease,) = world.claim(ALICE)
     world.complete(ALICE, lease)

@@ -19,6 +19,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
 from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
 from rendezvous.money.reader import MoneyReader
@@ -49,11 +50,13 @@ class Restorable(World):
     def back_up(self) -> None:
         back_up(self.engine, self.backup)
 
-    def restore(self) -> None:
+    def restore(self, *, confirms: bool = True) -> None:
         self.close()
         self.now += 100
         restore(self.engine, self.backup)
         self.open()
+        if confirms:
+            self.apply(ConfirmAccess(who="operator"))
 
     def see(self, worker: WorkerRef) -> None:
         seen = SeenWorker(worker=worker, payout=worker.address, peer_id=None, boot="", hello="", stats="", at=self.now)
@@ -161,6 +164,21 @@ def test_kept_results_are_reserved_until_their_worker_leaves(world: Restorable) 
     assert [lease.task for lease in world.work(BOB)] == tasks[1:2]
 
 
+def test_workers_deliver_and_are_paid_but_get_no_new_task_until_access_is_confirmed(world: Restorable) -> None:
+    tasks = submit(world, 3)
+    world.back_up()
+    world.work(ALICE, want=2)
+    world.restore(confirms=False)
+    world.read_chain()
+    world.send_statement(ALICE)
+    world.recover()
+
+    assert [lease.task for lease in world.work(ALICE, want=3)] == tasks[:2]
+    assert (world.count_rewards(), world.claim(BOB)) == ({ALICE.address: 2}, [])
+    world.apply(ConfirmAccess(who="operator"))
+    assert [lease.task for lease in world.claim(BOB)] == tasks[2:]
+
+
 def test_fences_keep_rising_if_one_backup_is_restored_twice(world: Restorable) -> None:
     world.submit_one()
     world.back_up()
@@ -169,6 +187,7 @@ def test_fences_keep_rising_if_one_backup_is_restored_twice(world: Restorable) -
         world.close()
         restore(world.engine, world.backup, now=now)
         world.open()
+        world.apply(ConfirmAccess(who="operator"))
         world.send_statement(ALICE)
         world.recover()
         fences += [lease.fence for lease in world.claim(ALICE)]

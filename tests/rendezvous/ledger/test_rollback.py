@@ -15,6 +15,7 @@ from rendezvous.ledger.db.migrate import copy_sqlite
 from rendezvous.ledger.models.ops import Probe
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.ledger.rollback import CheckMark, CheckNonce, CheckVoucher
+from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.timeline import SEGMENT_S, Mark
 from rendezvous.money.ops import RESTORED, ChannelSeen, ClaimSender, SeeChannels
 from rendezvous.money.reader import MoneyReader
@@ -96,6 +97,8 @@ def test_lost_mark_starts_one_recovery_however_far_the_ledger_has_advanced(
     assert MoneyReader(root.reader).recovery_state().backup_at == copied_at
     assert root.claim(BOB) == []
     root.now += MAX_GRACE_S
+    assert root.claim(BOB) == []  # Bob may have been revoked
+    root.apply(ConfirmAccess(who="operator"))
     assert root.claim(BOB)[0].fence > lease.fence
     check_consistency(root)
 

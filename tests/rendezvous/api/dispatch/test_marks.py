@@ -39,9 +39,9 @@ async def test_only_a_mark_that_this_swarm_signed_reveals_a_rollback(tmp_path: P
             assert "era" not in await alice.poll(mark=invalid)
 
         reported = asyncio.Event()
-        api.server.alerts.subscribe(lambda _alert, _begins: reported.set())
+        api.server.alerts.subscribe(lambda alert, _begins: reported.set() if alert.code == "ledger_went_back" else None)
         for _ in range(2):
             response = await alice.poll(mark=lost, want=1)
             assert (response["era"], "grants" in response) == (1, False)
         await asyncio.wait_for(reported.wait(), TEST_TIMEOUT_S)
-        assert [alert.code for alert in api.server.alerts.active] == ["ledger_went_back"]
+        assert {alert.code for alert in api.server.alerts.active} == {"access_suspended", "ledger_went_back"}

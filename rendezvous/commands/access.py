@@ -1,0 +1,97 @@
+"""The ``recovery confirm`` command, which ends the suspension of access after a restore or a rollback."""
+
+from __future__ import annotations
+
+import getpass
+import shlex
+import time
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import click
+
+from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger
+from rendezvous.settings import RootSettings
+from swarm.formatting.counts import number_of
+from swarm.formatting.durations import age
+from swarm.model import Role
+from swarm.process.command_line import Command
+
+if TYPE_CHECKING:
+    from sqlalchemy.engine import Engine
+
+    from rendezvous.ledger.reader import LedgerReader
+
+_REVOKING = """\
+The ledger does not know what was revoked after its backup. Repeat that first:
+  swarm-root keys revoke NAME|ADDRESS
+  swarm-root trust revoke ID|ADDRESS
+  swarm-root code deny NAME
+To replace a key that has leaked: swarm-root keys add ROLE NAME"""
+
+
+@click.command(
+    name="confirm",
+    cls=Command,
+    examples=[
+        ("review and confirm", "swarm-root recovery confirm"),
+        ("from a script, and end all invites", "swarm-root recovery confirm --end-invites --yes"),
+    ],
+)
+@click.option("--end-invites", is_flag=True, help="End all unused invites, including the running root's join link.")
+@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
+@options("data", "ledger")
+def confirm_access(settings: RootSettings, end_invites: bool, yes: bool) -> None:
+    """Let the keys and permissions in a restored ledger work again.
+
+    A restored ledger does not know what was revoked after its backup, so it suspends all access. This command lists the
+    keys, workers, invites and permissions, and asks before it revives them. It needs no key, and works whether or not
+    the root is running.
+    """
+    from rendezvous.ledger.suspension import ConfirmAccess
+
+    if not read_ledger(settings, lambda reader: reader.is_access_suspended()):
+        print_text("access is not suspended; there is nothing to confirm")
+        return
+    for line in read_ledger(settings, lambda reader: list(_describe_access(reader))):
+        print_text(line)
+    if not yes:
+        click.echo(f"\n{_REVOKING}\n")
+        confirm("Let all of these work again?", hint="pass --yes; nothing was changed")
+    apply(settings, ConfirmAccess(who=getpass.getuser(), ends_invites=end_invites))
+    print_text("confirmed; keys work again, and workers get new tasks")
+
+
+def print_confirm_step(settings: RootSettings, engine: Engine) -> None:
+    """Tell the operator of a restored ledger how to end the suspension."""
+    from rendezvous.ledger.db.errors import list_location_options
+    from rendezvous.ledger.suspension import CONFIRM_COMMAND
+
+    location = list_location_options(engine.url if settings.ledger else None, settings.data)
+    print_text("keys, permissions and new work are suspended until you review and confirm them:")
+    print_text(f"  {CONFIRM_COMMAND} {shlex.join(location)}")
+
+
+def _describe_access(reader: LedgerReader) -> Iterator[str]:
+    keys = [key for key in reader.api_keys() if not key.revoked]
+    trusted = reader.trusted_invites()
+    sections = {
+        "Keys": [f"{key.owner} ({key.role})" for key in keys if key.role is not Role.WORKER],
+        "Workers": sorted({key.owner for key in keys if key.role is Role.WORKER}),
+        "Invites": list(_describe_invites(reader)),
+        "Trusted workers": sorted({invite.address for invite in trusted if invite.address is not None}),
+        "May send code": reader.list_code_senders(),
+    }
+    for title, entries in sections.items():
+        if entries:
+            yield f"{title}:"
+            yield from (f"  {entry}" for entry in entries)
+
+
+def _describe_invites(reader: LedgerReader) -> Iterator[str]:
+    now = time.time()
+    for uses, expires_at in reader.list_open_invites(now=now):
+        yield f"{number_of(uses, 'use')} left, expires in {age(expires_at - now)}"
+    for invite in reader.trusted_invites():
+        if invite.address is None and invite.expires_at > now:
+            yield f"{invite.id}, trusted, expires in {age(invite.expires_at - now)}"
