@@ -66,10 +66,6 @@ class PayerOnChain:
         """Return the number of the latest final block, or 0 if there is none."""
         return await self.finality.fetch_final(self.rpc)
 
-    async def gas_of(self, data: bytes, *, value_wei: Wei) -> int:
-        """Estimate the gas limit for a call by the payer."""
-        return add_gas_margin(await self.estimate_gas(data, value_wei=value_wei))
-
     async def estimate_gas(self, data: bytes, *, value_wei: Wei) -> int:
         """Estimate the gas that a call by the payer would use at the latest block."""
         return int(await self.rpc.call("eth_estimateGas", self._build_call(data, value_wei), "latest"), 16)

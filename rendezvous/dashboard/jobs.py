@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final
-
-import msgspec
 
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.preparations import describe_preparations
@@ -26,14 +23,14 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.policy.pauses import Scope
 from swarm.content.task_names import is_call_task
-from swarm.crawler.jobs.crawls import format_command, submission_of
+from swarm.crawler.jobs.crawls import format_command
 from swarm.crawler.links.skips import explain
 from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
 from swarm.formatting.forecast import Forecast
 from swarm.jobs.remedies import format_remedy
 from swarm.model import Refusal, RefusalCode
 from swarm.stored_text import read_rate_limit
-from swarm.wire import AcceptedBy, CrawlRules, JobView, OnDrop
+from swarm.wire import JobView
 
 PAGE_SIZE: Final = 25
 #: Maximum number of jobs scanned to fill one page of a filtered list.
@@ -144,10 +141,3 @@ def _describe_wait(diagnosis: WhyView) -> str:
     if refusals and all(refusal and refusal.code == RefusalCode.HOST_PACED for refusal in refusals):
         return read_rate_limit(next(refusal.message for refusal in refusals if refusal))
     return diagnosis.message
-
-
-def crawl_command(
-    rules: CrawlRules, spec: Mapping[str, Any], *, acceptance: AcceptedBy | None, on_drop: OnDrop | None = None
-) -> str:
-    """Return the equivalent ``swarm crawl`` command. Request options are omitted because they may contain secrets."""
-    return format_command(msgspec.structs.replace(submission_of(rules, spec), acceptance=acceptance, on_drop=on_drop))

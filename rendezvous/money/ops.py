@@ -543,6 +543,3 @@ class SaveAudit(Operation[None], frozen=True, kw_only=True):
     number: int
     hash: str
     totals: str
-
-
-MoneyOp = ClaimSender | WriteJournal | ResumeSender | RetryParked | AddIntent | SeeChannels | AdoptVoucher

@@ -9,7 +9,6 @@ from typing import Any, Concatenate, Final, ParamSpec, Protocol, TypeVar
 
 import attrs
 import msgspec
-import sqlalchemy as sa
 
 from rendezvous.ledger.db.counters import RESTORED_FENCE
 from rendezvous.ledger.db.reading import Reader
@@ -171,16 +170,6 @@ class MoneyReader:
             gas_use=read_gas_use(self._database, sender, now=now),
             allowances={row.owner: allowance_of(*row) for row in self._database.rows(_ALLOWANCES)},
         )
-
-    def count_unsettled(self, sender: Address) -> int:
-        """Count the tasks in escrow whose payment or refund has not been signed."""
-        sql = """
-            SELECT (SELECT count(*) FROM tasks WHERE status IN ('pending', 'waiting') AND on_chain IS NOT NULL)
-                + (SELECT count(*) FROM tasks WHERE status = 'active' AND on_chain IS NOT NULL)
-                + (SELECT count(*) FROM intents WHERE state = 'queued' AND sender = :sender AND slot = 'settle')
-                AS tasks
-        """
-        return int(self._database.row(sql, sender=sender).tasks)
 
     def _watched_transactions(self, sender: Address) -> tuple[Transaction, ...]:
         """Return the tracked transactions in nonce order, with their attempts and intents.
@@ -474,16 +463,3 @@ def _intent(row: Any) -> Intent:
 
 
 # ── queries on the caller's own connection, run through ``select`` ────────────────────────────────────────────────
-
-_Select = Callable[[sa.Executable], Sequence[Any]]
-
-
-def read_sender(select: _Select, address: Address) -> Sender | None:
-    """See ``MoneyReader.sender``."""
-    return next(map(sender_of, select(sa.text(SENDER_BY_ADDRESS).bindparams(address=address))), None)
-
-
-def read_channels(select: _Select, payer: Address, *, after: Address = "", unseen: bool = False) -> list[ChannelRow]:
-    """See ``MoneyReader.channels``."""
-    values = {"payer": payer, "after": after, "unseen": int(unseen), "limit": MAX_CHANNELS}
-    return list(map(ChannelRow.of, select(sa.text(_CHANNELS).bindparams(**values))))

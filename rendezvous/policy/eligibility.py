@@ -17,7 +17,7 @@ from rendezvous.policy.affinity import Context, check_profile, check_session, se
 from rendezvous.policy.budget import check_budget
 from rendezvous.policy.claim_limits import check_browser, check_calls, check_claim_limits, check_max_per_worker
 from rendezvous.policy.egress import Flag, check_anti_affinity, check_egress
-from rendezvous.policy.families import CALL, FamilyRules, choose_rules
+from rendezvous.policy.families import FamilyRules, choose_rules
 from rendezvous.policy.faults import SCOPE_SEPARATOR
 from rendezvous.policy.hours import check_hours
 from rendezvous.policy.pauses import Pauses, check_paused
@@ -153,11 +153,6 @@ class Requirements:
             return None
         job = self.job if self.confirms_errors else None  # a pickled function has no version
         return ":".join(filter(None, (self.kind, self.function, job))) + SCOPE_SEPARATOR + self.owner
-
-    @property
-    def is_call(self) -> bool:
-        """True if the tasks call a ``@swarm.task`` function. The root uses ``rules`` instead."""
-        return self.rules is CALL
 
     @property
     def cores(self) -> int:

@@ -212,10 +212,6 @@ class Dialer(INotifee):
         """Wait until there is a new connection."""
         await self._connected.wait()
 
-    async def connection_lost(self) -> None:
-        """Wait until a connection closes."""
-        await self._changed.wait()
-
     def _wake(self) -> None:
         self._changed.set()
         self._changed = trio.Event()

@@ -201,7 +201,6 @@ async def admit(server: ApiServer, call: Posted[AdmitCall]) -> Admitted | Refusa
 
 # Shorthands for /v1/rules
 
-PauseCall = ResumeCall = QuarantineCall = UnquarantineCall = RuleCall
 HostText, MAX_QUARANTINE_S, host_named = rules.HostText, rules.MAX_QUARANTINE_S, rules.host_named
 
 

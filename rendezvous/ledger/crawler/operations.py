@@ -15,11 +15,11 @@ import orjson
 
 from rendezvous.ledger.crawler.frontier.batch import Batch, load_rules
 from rendezvous.ledger.crawler.frontier.guards import Trail
-from rendezvous.ledger.crawler.frontier.pages import Page, prepare_pages, read_origins
+from rendezvous.ledger.crawler.frontier.pages import Page, read_origins
 from rendezvous.ledger.crawler.frontier.queue import BATCH_SIZE, Frontier, Link
 from rendezvous.ledger.crawler.frontier.visit import Visit
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.ops import ChangeRules, Follow
+from rendezvous.ledger.models.ops import ChangeRules
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.state.transaction import Transaction
@@ -71,11 +71,6 @@ PREVIOUS_PAGES: Final = Sql("""
     ORDER BY 1 LIMIT :limit
 """)
 SET_REVISIT_CURSOR: Final = Sql("UPDATE crawls SET asked_to = :asked_to WHERE job = :job")
-
-
-def enqueue_links(tx: Transaction, op: Follow) -> TaskId | None:
-    """Add a page's unseen, in-scope links to the frontier. See ``Follow`` for the return value."""
-    return visit_pages(tx, prepare_pages(tx.db, [op]))[0]
 
 
 def visit_pages(tx: Transaction, pages: Sequence[Page | None]) -> list[TaskId | None]:

@@ -457,11 +457,6 @@ class Transaction:
             lease_until = row.lease_until if transition is Transition.CANCEL else None
             self._paid_transitions.append(PaidTransition(row, transition, status, lease_until))
 
-    def invalidate_queue_heads(self, *queues: int) -> None:
-        """Mark these host queues so that the next flush recomputes their heads."""
-        for queue in queues:
-            self.adjust_queue(queue)
-
     def adjust_queue(self, queue: int, *, tasks: int = 0, ready: int = 0) -> None:
         """Add to a host queue's counters. The next flush writes them and recomputes the queue's head."""
         task_delta, ready_delta = self._queue_deltas.get(queue, (0, 0))

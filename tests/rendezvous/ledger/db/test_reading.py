@@ -10,8 +10,6 @@ import pytest
 from harness.ledger import World
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.reading import ReadingDatabase
-from rendezvous.money.ops import AdoptVoucher, ClaimSender
-from rendezvous.money.reader import MoneyReader, read_channels, read_sender
 from swarm.errors import LedgerUnavailable
 
 
@@ -55,18 +53,3 @@ def test_terminated_session_is_replaced(postgres_database: str) -> None:
         operator.execute("SELECT pg_terminate_backend(%s, 10000)", [first])
     assert reading.row("SELECT pg_backend_pid() AS pid").pid != first
     engine.dispose()
-
-
-def test_payment_queries_accept_a_caller_connection(database: str) -> None:
-    world = World(database)
-    signer, payee = "0x" + "1" * 40, "0x" + "2" * 40
-    anchor = {"chain_id": 1, "contract": "0x" + "3" * 40, "nonce": 7, "anchor_number": 5, "anchor_hash": "0x5"}
-    sender = world.apply(ClaimSender(address=signer, holder="a root", balance_wei=2**90, **anchor))
-    world.apply(AdoptVoucher(payer=signer, payee=payee, cumulative_wei=2**80, tasks_root=b"r" * 32))
-    with world.reading.connect() as connection:
-        assert read_sender(lambda statement: connection.execute(statement).fetchall(), signer) == sender
-        (channel,) = read_channels(lambda statement: connection.execute(statement).fetchall(), signer)
-    assert (channel.payee, channel.owed_wei) == (payee, 2**80)
-    assert MoneyReader(world.reader).sender(signer) == sender
-    assert MoneyReader(world.reader).channels(signer) == [channel]
-    world.close()
