@@ -30,7 +30,7 @@ from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.metrics import METHODS, OTHER, Metrics
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
-from rendezvous.api.versions import check_agent, check_hello
+from rendezvous.api.versions import check_agent, check_worker
 from rendezvous.errors import refusal_of
 from swarm.api.parts import UPLOAD_HEADER
 from swarm.errors import MalformedInput, SwarmError
@@ -162,7 +162,7 @@ async def _handle_request(route: Route, server: ApiServer, request: web.Request)
             response.force_close()  # instead of reading the rest of the body
             return response
         raw = payload
-    if route.has_hello and (refusal := await check_hello(server, request, caller, raw)):
+    if route.has_hello and (refusal := await check_worker(server, request, caller, raw)):
         return error_response(refusal)
     if route.body is not None:
         if route.body_optional and not raw:
@@ -210,7 +210,10 @@ async def _authorize(route: Route, server: ApiServer, request: web.Request) -> C
             RefusalCode.FORBIDDEN,
             f"this endpoint requires the {roles} role, but your API key has the {caller.role} role",
         )
-    return server.limiter.charge_key(caller.digest) or await check_agent(server, request, caller) or caller
+    refusal = server.limiter.charge_key(caller.digest)
+    if refusal is None and not route.has_hello:
+        refusal = check_agent(server, request, caller)
+    return refusal or caller
 
 
 def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:

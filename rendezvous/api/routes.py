@@ -268,7 +268,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         queries=(Query(name="offset", help="The part's position in the body.", default=0, at_most=MAX_UPLOAD_BYTES),),
     ),
     # Workers
-    Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101),
+    Route("GET", "/v1/session", poll.session, roles=_WORKER, status=101, has_hello=True),
     Route("GET", "/v1/peer", tunnel.peer_tunnel, roles=_WORKER, status=101),
     Route("POST", "/v1/turns", poll.turns, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES, has_hello=True),
     Route("POST", "/v1/blocks", uploads.upload_bundle, roles=_WORKER, raw=True, max_body_bytes=MAX_BUNDLE_BYTES),

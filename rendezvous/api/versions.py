@@ -16,13 +16,12 @@ from aiohttp import web
 
 from rendezvous.api.http.request import Caller
 from rendezvous.api.resources import ApiServer
-from rendezvous.fleet.worker import Worker
 from swarm import __version__
 from swarm.errors import MalformedInput
 from swarm.formatting.counts import list_names, number_of
 from swarm.model import AGENT, Refusal, RefusalCode
 from swarm.protocol.versions import PROTOCOL_RELEASE, describe_old_root, is_later
-from swarm.wire import Hello, Label, decode
+from swarm.wire import Label, decode
 from swarm.wire.workers import Stall, to_line
 
 log = structlog.get_logger()
@@ -43,25 +42,30 @@ class _Introduction(msgspec.Struct):
     hello: _Hello | None = None
 
 
-async def check_agent(server: ApiServer, request: web.Request, caller: Caller) -> Refusal | None:
+def check_agent(server: ApiServer, request: web.Request, caller: Caller) -> Refusal | None:
     """Check the version in a request's ``User-Agent``, unless another program has sent it."""
-    agent = _match_own_agent(request)
-    if agent is None:
-        return None
-    return await _check_version(server, caller, agent["version"] or f"a version before {PROTOCOL_RELEASE}")
+    version = _read_agent_version(request)
+    return None if version is None else _check_version(server, caller, version)
 
 
-async def check_hello(server: ApiServer, request: web.Request, caller: Caller | None, message: bytes) -> Refusal | None:
-    """Check the version in an undecoded enrolment or poll. A poll without a hello has the version of the last one."""
-    if caller is not None and _match_own_agent(request):  # ``check_agent`` has admitted it
+async def check_worker(
+    server: ApiServer, request: web.Request, caller: Caller | None, message: bytes
+) -> Refusal | None:
+    """Check the version of a worker that enrols or polls, and record a refusal for the operator."""
+    worker = None
+    if caller is not None and caller.worker is not None:
+        worker = await server.fleet.get_or_load(caller.worker, caller.payout or caller.worker.address)
+    previous = None if worker is None or worker.hello is None else worker.hello.version
+    version = _read_agent_version(request) or _read_hello_version(message) or previous
+    if version is None:
         return None
-    try:
-        hello: _Hello | Hello | None = decode(message, _Introduction).hello
-    except MalformedInput:  # the full decoder reports it
-        return None
-    if hello is None and (worker := await _load_worker(server, caller)):
-        hello = worker.hello
-    return None if hello is None else await _check_version(server, caller, hello.version)
+    refusal = _check_version(server, caller, version)
+    if refusal is None or worker is None:
+        return refusal
+    if version == previous or not server.fleet.is_live(worker):  # otherwise this is a copy of a running worker
+        stall = Stall(code=refusal.code.value, message=to_line(refusal.message), hint=_STALL_HINT)
+        server.fleet.record_refusal(worker, version, stall)
+    return refusal
 
 
 def update_refusal_alert(server: ApiServer) -> None:
@@ -77,21 +81,26 @@ def update_refusal_alert(server: ApiServer) -> None:
     server.alerts.begin(WORKERS_REFUSED, to_line(message), hint=hint)
 
 
-def _match_own_agent(request: web.Request) -> re.Match[str] | None:
-    return _OWN_AGENT.fullmatch(request.headers.get("User-Agent", ""))
+def _read_agent_version(request: web.Request) -> str | None:
+    agent = _OWN_AGENT.fullmatch(request.headers.get("User-Agent", ""))
+    if agent is None:
+        return None
+    return agent["version"] or f"a version before {PROTOCOL_RELEASE}"
+
+
+def _read_hello_version(message: bytes) -> str | None:
+    try:
+        hello = decode(message, _Introduction).hello
+    except MalformedInput:  # the full decoder reports it
+        return None
+    return None if hello is None else hello.version
 
 
 def _build_join_url(server: ApiServer) -> str:
     return f"{server.publisher.root_urls()[0]}/join"
 
 
-async def _load_worker(server: ApiServer, caller: Caller | None) -> Worker | None:
-    if caller is None or caller.worker is None:
-        return None
-    return await server.fleet.get_or_load(caller.worker, caller.payout or caller.worker.address)
-
-
-async def _check_version(server: ApiServer, caller: Caller | None, version: str) -> Refusal | None:
+def _check_version(server: ApiServer, caller: Caller | None, version: str) -> Refusal | None:
     """Refuse a version that the root does not admit. Without a caller, it is that of a worker that is enrolling."""
     program = "worker" if caller is None or caller.worker is not None else "client"
     if is_later(version, __version__):
@@ -103,9 +112,5 @@ async def _check_version(server: ApiServer, caller: Caller | None, version: str)
         )
     else:
         return None
-    worker = await _load_worker(server, caller)
-    if worker is not None and not server.fleet.is_live(worker):  # otherwise another program has used its key
-        stall = Stall(code=RefusalCode.VERSION_UNSUPPORTED.value, message=to_line(message), hint=_STALL_HINT)
-        server.fleet.record_refusal(worker, version, stall)
     log.warning("version_refused", program=program, version=version, owner=caller and caller.owner)
     return Refusal(RefusalCode.VERSION_UNSUPPORTED, message, details={"root": __version__, program: version})

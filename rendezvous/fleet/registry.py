@@ -207,6 +207,7 @@ class Fleet:
         """Record the version with which a worker was refused. It stays listed until it returns or is removed."""
         hello = worker.hello or Hello(version=version, kinds={})
         self.record_hello(worker, msgspec.structs.replace(hello, version=version, stall=stall))
+        self.leave(worker)
         worker.removed = False
 
     def set_trusted(self, trusted: frozenset[Address]) -> None:

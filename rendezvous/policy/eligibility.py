@@ -34,13 +34,13 @@ from rendezvous.policy.resources import check_size
 from rendezvous.policy.retry import PASSED_OVER_S
 from rendezvous.policy.slow_hosts import check_slow
 from rendezvous.policy.versions import check_approved
-from swarm.content.calls import CODE_KIND, LOCAL_KIND, accepts_sender
+from swarm.content.calls import CODE_KIND, KIND_PREFIX, LOCAL_KIND, accepts_sender
 from swarm.eth.amounts import show_wei
 from swarm.formatting.hours import Hours
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import Requires
-from swarm.wire.tasks import RETIRED_LABELS
+from swarm.wire.tasks import RETIRED_CALL_LABELS, RETIRED_LABELS
 from swarm.wire.workers import Resources, TaskFilter
 
 NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a worker that the operator trusts")
@@ -262,7 +262,7 @@ def check_capabilities(requirements: Requirements, facts: WorkerFacts) -> Refusa
     profile = requirements.requires.profile
     if profile is not None and f"profile:{profile}" not in facts.labels:
         return Refusal(RefusalCode.PROFILE, f"the task requires profile {profile}, which this worker does not have")
-    missing = _find_unmet(requirements.requires, facts)
+    missing = _find_unmet(requirements, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
     if refusal := _check_size(requirements, facts):
@@ -309,15 +309,17 @@ def check_declined(requirements: Requirements, host: str, candidate: Candidate) 
     return None if reason is None else Refusal(RefusalCode.DECLINED, reason)
 
 
-def _find_unmet(requires: Requires, facts: WorkerFacts) -> str | None:
+def _find_unmet(requirements: Requirements, facts: WorkerFacts) -> str | None:
     """Describe the first unmet requirement. Profiles and sessions are checked in ``affinity``."""
+    requires = requirements.requires
+    retired = RETIRED_CALL_LABELS if requirements.kind.startswith(KIND_PREFIX) else RETIRED_LABELS
     if requires.region is not None and requires.region != facts.region:
         return f"region {requires.region}"
     for label in requires.labels:
-        if label not in facts.labels and label not in RETIRED_LABELS:
+        if label not in facts.labels and label not in retired:
             return f"label {label}"
     for name, version in requires.versions.items():
-        if facts.versions.get(name) != version and name not in RETIRED_LABELS:
+        if facts.versions.get(name) != version and name not in retired:
             return f"{name} {version}"
     return None
 

@@ -45,7 +45,7 @@ def check_size(needed: Resources | None, capacity: Resources | None) -> Refusal 
     """Reject a worker that could not run a call even if it were idle."""
     if needed is None or (capacity is not None and needed.fits_in(capacity)):
         return None
-    offer = "is too old for reservations" if capacity is None else f"offers {describe_resources(capacity)}"
+    offer = "runs no functions" if capacity is None else f"offers {describe_resources(capacity)}"
     needs = describe_resources(needed)
     return Refusal(
         RefusalCode.WORKER_TOO_SMALL, f"the call needs {needs}; this worker {offer}", details={"needs": needs}

@@ -270,9 +270,11 @@ class ApiClient(ApiMember):
         body = await self._call("GET", "/v1/robots", params={"origin": origin}, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsAnswer)
 
-    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
+    async def robots_batch(
+        self, origins: tuple[str, ...], *, can_download: bool, downloaded: dict[str, str]
+    ) -> RobotsBatchResponse:
         """Get the rules of several origins. ``RobotsClient`` handles missing results."""
-        request = encode(RobotsBatchRequest(origins=origins, **downloads))
+        request = encode(RobotsBatchRequest(origins=origins, can_download=can_download, downloaded=downloaded))
         body = await self._post("/v1/robots/batch", request, timeout_s=ROBOTS_TIMEOUT_S)
         return self._decode(body, RobotsBatchResponse)
 

@@ -121,14 +121,13 @@ REQUESTS_LABEL: Final = "requests"
 LOGIN_LABEL: Final = "form-login"
 #: The label of workers that refuse private addresses, and names that they cannot resolve.
 PUBLIC_ONLY_LABEL: Final = "public-only"
-#: The labels and versions that tasks and schedules stored before 0.8.0 may require. Every worker meets them.
-RETIRED_LABELS: Final = frozenset(
-    {
-        *("auto", "crawl-options", "element-markdown", "embedded", "fields", "ignore-total", "lists", "pdf"),
-        *("purpose", "selectors", "steps", "values"),
-        *("argument-parts", "binary-values", "sandbox:replacements", "sandbox:verdicts"),
-    }
-)
+#: The labels and versions that calls stored before 0.8.0 may require. Every worker meets them.
+RETIRED_CALL_LABELS: Final = frozenset({"argument-parts", "binary-values", "sandbox:replacements", "sandbox:verdicts"})
+#: The same for any stored task or schedule.
+RETIRED_LABELS: Final = RETIRED_CALL_LABELS | {
+    *("auto", "crawl-options", "element-markdown", "embedded", "fields", "ignore-total", "lists", "pdf"),
+    *("purpose", "selectors", "steps", "values"),
+}
 
 OnDrop = Literal["warn", "pause", "repair"]
 #: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).

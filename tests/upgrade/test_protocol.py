@@ -11,7 +11,6 @@ import pytest
 from rendezvous.api.routes import ROUTES
 from swarm import __version__
 from swarm.content import dropin_format
-from swarm.model import Role
 from swarm.protocol.versions import PROTOCOL_RELEASE, is_later
 from tests.upgrade.releases import COMMITS
 
@@ -54,7 +53,7 @@ def format_type(annotation):
 
 def compute_digest():
     lines = {format_type(struct) for struct in list_structs()}
-    for route in (route for route in ROUTES if Role.WORKER in route.roles):
+    for route in ROUTES:
         types = map(format_type, (route.body, route.response_type, route.item))
         lines.add(" ".join([route.method, route.path, *(query.name for query in route.queries), *types]))
     lines.update(f"{name} {value}" for name, value in vars(dropin_format).items() if name.isupper())

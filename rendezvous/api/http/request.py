@@ -123,7 +123,7 @@ class Route:
         media: the content type, if the response is not a JSON envelope.
         limited: whether the rate limit applies. Health checks are exempt.
         enveloped: whether the response struct includes its own envelope.
-        has_hello: whether the body may state a worker's version, which the root must admit.
+        has_hello: whether a worker enrols or polls here, so that its message may state its version.
     """
 
     method: str

@@ -29,7 +29,7 @@ from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.operator.workers import get_calling_worker
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.versions import check_hello
+from rendezvous.api.versions import check_worker
 from rendezvous.fleet.duplicates import MAX_COPIES, RETRY_AFTER_S
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.received import NOTHING_RECEIVED, receive_bundle
@@ -183,7 +183,7 @@ async def _respond(
     if message.type not in {WSMsgType.BINARY, WSMsgType.TEXT}:
         raise MalformedInput(f"unexpected message type {message.type.name}; polls must be text or binary")
     raw = message.data.encode() if isinstance(message.data, str) else message.data
-    if refusal := await check_hello(server, call.request, call.caller, raw):
+    if refusal := await check_worker(server, call.request, call.caller, raw):
         return PollRejected(n=0, error=error_body(refusal))
     poll = decode(raw, PollRequest, max_bytes=MAX_POLL_BYTES)
     error = find_unstorable(raw, poll)

@@ -67,7 +67,6 @@ class _Totals:
     is_start_skipped: bool = False
     #: An interrupted export had written some results, so they came without their content.
     is_resumed: bool = False
-    #: Pages from workers that do not watch a session.
 
 
 class ReportBuilder:

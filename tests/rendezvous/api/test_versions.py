@@ -110,16 +110,19 @@ async def test_operator_sees_a_refused_worker_until_it_returns(tmp_path):
         assert list_alerts(api) == []
 
 
-async def test_command_of_another_version_does_not_affect_the_running_worker(tmp_path):
+async def test_command_or_copy_of_another_version_does_not_affect_a_worker(tmp_path):
     async with running_api(tmp_path) as api:
         alice = await api.worker("alice")
-        await alice.poll(hello=HELLO)
-
         assert (await alice.get("/v1/earnings", User_Agent="task-swarm/99.0.0")).code == "version_unsupported"
+        assert list_alerts(api) == []
+
+        await alice.poll(hello=HELLO)
+        assert (await alice.get("/v1/session", User_Agent="task-swarm/99.0.0")).code == "version_unsupported"
         assert await list_workers(api) == [("ready", __version__, None)]
 
 
-async def test_poll_that_an_old_worker_repeats_after_the_upgrade_gets_no_task(tmp_path):
+@pytest.mark.parametrize("silent_s", [1.0, 100.0], ids=["live at another root", "offline"])
+async def test_poll_that_an_old_worker_repeats_after_the_upgrade_gets_no_task(tmp_path, silent_s):
     async with running_api(tmp_path) as api:
         alice = await api.worker("alice")
         await api.submit(api.operator)
@@ -127,9 +130,10 @@ async def test_poll_that_an_old_worker_repeats_after_the_upgrade_gets_no_task(tm
         ref = WorkerRef(alice.address, alice.instance)
         seen = SeenWorker(worker=ref, payout=alice.address, peer_id=None, boot="", hello=hello, stats="", at=1.0)
         await api.server.ledger.call(SaveWorkerStatus(seen=(seen,)))
-        api.server.fleet.load([seen])
+        api.server.fleet.merge_remote([seen], now=seen.at + silent_s)
 
         reply = await alice.post("/v1/turns", {"boot": alice.boot, "n": 7, "free": 8, "want": 1})
 
         assert reply.code == "version_unsupported"
+        assert await list_workers(api) == [("offline", "0.7.0", "version_unsupported")]
         assert list_alerts(api) == [("workers_refused", "the root has refused the version of 1 worker: attic (0.7.0)")]

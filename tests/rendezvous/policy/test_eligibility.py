@@ -56,6 +56,14 @@ def test_every_worker_meets_the_retired_labels_of_a_stored_task() -> None:
     assert refusal.message == "the task requires label render, which this worker does not have"
 
 
+def test_call_can_require_a_label_that_only_the_crawler_has_retired() -> None:
+    call = Requirements(tier="bulk", kind="fn.ocr", requires=Requires(labels=("sandbox:verdicts", "pdf")))
+    kinds = frozenset({"fn.ocr"})
+
+    assert "label pdf" in check_requirements(call, FakeFacts(kinds=kinds)).message
+    assert check_requirements(call, FakeFacts(kinds=kinds, labels=frozenset({"pdf"}))) is None
+
+
 def test_unsupported_kind_is_rejected() -> None:
     refusal = check_requirements(requiring(), FakeFacts(kinds=frozenset({"noop"})))
     assert refusal is not None
