@@ -37,6 +37,7 @@ from rendezvous.commands.base import (
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
+from swarm import __version__
 from swarm.api.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.formatting.counts import number_of
@@ -100,7 +101,7 @@ SIGNAL_DEBOUNCE_S: Final = 1.0
     context_settings={"help_option_names": ["-h", "--help"]},
     epilog="Get started with 'swarm-root run'. See each command's --help for examples.",
 )
-@click.version_option(package_name="task-swarm", message="%(version)s")
+@click.version_option(__version__, message="%(version)s")
 def cli() -> None:
     """Run and manage a swarm's root: its API server and ledger."""
 

@@ -29,6 +29,7 @@ log = structlog.get_logger()
 #: The alert code.
 WORKERS_REFUSED: Final = "workers_refused"
 _STALL_HINT: Final = f"ask its owner to install {__version__}"
+_CLIENT_REMEDY: Final = "run git pull and ./scripts/setup in its checkout"
 _OWN_AGENT: Final = re.compile(rf"{AGENT}(?:/(?P<version>[\w.+-]{{1,32}}))?", re.ASCII)
 
 
@@ -56,7 +57,9 @@ async def check_worker(
     if caller is not None and caller.worker is not None:
         worker = await server.fleet.get_or_load(caller.worker, caller.payout or caller.worker.address)
     previous = None if worker is None or worker.hello is None else worker.hello.version
-    version = _read_agent_version(request) or _read_hello_version(message) or previous
+    version = _read_agent_version(request)
+    if version is None and message:  # a session opens without one
+        version = _read_hello_version(message) or previous
     if version is None:
         return None
     refusal = _check_version(server, caller, version)
@@ -77,7 +80,7 @@ def update_refusal_alert(server: ApiServer) -> None:
         server.alerts.end(WORKERS_REFUSED)
         return
     message = f"the root has refused the version of {number_of(len(names), 'worker')}: {list_names(names)}"
-    hint = f"ask each owner to run the line at {_build_join_url(server)}; swarm workers lists them"
+    hint = f"ask each owner to upgrade, by updating the checkout or with the line at {_build_join_url(server)}"
     server.alerts.begin(WORKERS_REFUSED, to_line(message), hint=hint)
 
 
@@ -106,10 +109,9 @@ def _check_version(server: ApiServer, caller: Caller | None, version: str) -> Re
     if is_later(version, __version__):
         message = describe_old_root(program, version, root=__version__)
     elif is_later(PROTOCOL_RELEASE, version):
-        message = (
-            f"this {program} runs {version}, which is too old for a root of {__version__}; "
-            f"to upgrade it, see {_build_join_url(server)}"
-        )
+        remedy = f"see {_build_join_url(server)}" if program == "worker" else _CLIENT_REMEDY
+        message = f"this {program} runs {version}, which is too old for a root of {__version__}"
+        message += f"; to upgrade it, {remedy}"
     else:
         return None
     log.warning("version_refused", program=program, version=version, owner=caller and caller.owner)

@@ -83,9 +83,7 @@ def _alert_buttons(alert: Alert, is_running: Callable[[str], bool]) -> Iterator[
         yield Button("View worker", page_url("workers", alert.subject))
     elif alert.code in {WORKER_STALLED, FUNCTION_FAILS, DUPLICATE_IDENTITY.code}:
         yield Button("View worker", page_url("workers", alert.subject))
-    elif alert.code == WORKERS_REFUSED:
-        yield Button("View workers", page_url("workers", state="offline"))
-    elif alert.code == watch.LEASES_EXPIRED:
+    elif alert.code in {watch.LEASES_EXPIRED, WORKERS_REFUSED}:
         yield _WORKERS
     elif alert.code == watch.SCHEDULE_FAILED:
         for text, action in (("Run now", "run-schedule"), ("Pause", "pause-schedule")):

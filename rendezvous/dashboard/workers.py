@@ -23,16 +23,16 @@ def _sort_key(entry: Worker) -> str:
 
 
 async def workers(server: ApiServer, request: PageRequest) -> Page:
-    """List workers by name. By default, only those that are online are shown."""
+    """List workers by name. By default, only those that are online or have been refused are shown."""
     state, after = request.query("state"), request.query("after")
     active, spot_checks = await workers_api.read_worker_stats(server)
     states = {"": {"ready", "busy"}, "all": {"ready", "busy", "offline"}}.get(state, {state})
     cores = await workers_api.read_cores(server)
-    matches = [
-        entry
-        for entry in server.fleet.all()
-        if _sort_key(entry) > after and workers_api.get_state(server, entry, cores.get(entry.ref)) in states
-    ]
+
+    def is_shown(entry: Worker) -> bool:
+        return workers_api.get_state(server, entry, cores.get(entry.ref)) in states or (entry.is_refused and not state)
+
+    matches = [entry for entry in server.fleet.all() if _sort_key(entry) > after and is_shown(entry)]
     matches.sort(key=_sort_key)
     views = [
         workers_api.view(

@@ -26,7 +26,8 @@ def check_approved(kind: str, versions: Mapping[str, str], approved: Mapping[str
             listed = ", ".join(sorted(pinned))
             return Refusal(
                 RefusalCode.VERSION_NOT_APPROVED,
-                f"{name} {version or '(unknown version)'} is not approved; approved versions: {listed}",
+                f"{name} {version or '(unknown version)'} is not approved; approved versions: {listed}"
+                " (see swarm-root approve-version)",
                 details={"name": name, "version": version, "approved": sorted(pinned)},
             )
     return None

@@ -6,6 +6,7 @@ from typing import Final
 
 import click
 
+from swarm import __version__
 from swarm.cli.base import LazyGroup
 
 #: Command name → import path. Commands are imported on demand.
@@ -46,7 +47,7 @@ COMMANDS: Final = {
 
 
 @click.group(cls=LazyGroup, lazy=COMMANDS, context_settings={"help_option_names": ["-h", "--help"]})
-@click.version_option(package_name="task-swarm", message="%(version)s")
+@click.version_option(__version__, message="%(version)s")
 def cli() -> None:
     """Run Python programs and web crawls on a peer-to-peer task swarm.
 

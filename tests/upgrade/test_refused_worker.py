@@ -96,6 +96,7 @@ def test_worker_of_0_7_0_is_refused_and_delivers_its_paid_result_once_upgraded(s
     assert count_undelivered(alice) == 1
     listed = json.loads(scene.swarm("workers", "--json"))
     assert (listed["name"], listed["version"], listed["stall"]["code"]) == ("attic", "0.7.0", "version_unsupported")
+    assert "refused" in root.api.read_page("/workers")
 
     alice.scene = scene
     alice.start()

@@ -20,8 +20,10 @@ NEW = {"version": "99.0.0", "kinds": ["noop"]}
 
 
 def describe_old(program, version, api):
-    join = f"{api.server.publisher.root_urls()[0]}/join"
-    return f"this {program} runs {version}, which is too old for a root of {__version__}; to upgrade it, see {join}"
+    remedy = f"see {api.server.publisher.root_urls()[0]}/join"
+    if program == "client":
+        remedy = "run git pull and ./scripts/setup in its checkout"
+    return f"this {program} runs {version}, which is too old for a root of {__version__}; to upgrade it, {remedy}"
 
 
 def describe_new(program, version="99.0.0"):
@@ -137,3 +139,6 @@ async def test_poll_that_an_old_worker_repeats_after_the_upgrade_gets_no_task(tm
         assert reply.code == "version_unsupported"
         assert await list_workers(api) == [("offline", "0.7.0", "version_unsupported")]
         assert list_alerts(api) == [("workers_refused", "the root has refused the version of 1 worker: attic (0.7.0)")]
+
+        async with open_session(api, alice) as session:
+            assert len((await session.poll(want=1))["grants"]) == 1  # its hello now has today's version

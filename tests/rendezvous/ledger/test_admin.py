@@ -222,7 +222,7 @@ def test_only_approved_versions_get_tasks(world: World) -> None:
     refusal = refusal_of(world, task, facts=old)
     assert refusal is not None
     assert refusal.code is RefusalCode.VERSION_NOT_APPROVED
-    assert refusal.message == "worker 0.1 is not approved; approved versions: 0.2"
+    assert refusal.message == "worker 0.1 is not approved; approved versions: 0.2 (see swarm-root approve-version)"
     assert world.claim(ALICE, facts=old) == []
     refusal = refusal_of(world, task, facts=NOOP)
     assert refusal is not None
