@@ -35,10 +35,10 @@ async def test_commands_call_the_root_and_print_results(tmp_path: Path) -> None:
         resumed = await run(tmp_path, "resume", "--host", "example.com", "--data", data)
         assert resumed.out == "resumed: host example.com\n"
         pinned = await run(tmp_path, "approve-version", "worker", __version__, "--why", "x", "--data", data)
-        assert pinned.out == "worker: only 0.1.0\n"
+        assert pinned.out == f"worker: only {__version__}\n"
         assert pinned.err == ""
         rules = await run(tmp_path, "rules", "--data", data)
-        assert rules.out == "version\tworker 0.1.0\t\toperator\t\n"
+        assert rules.out == f"version\tworker {__version__}\t\toperator\t\n"
         mistyped = await run(tmp_path, "approve-version", "wrker", __version__, "--why", "x", "--data", data)
         assert mistyped.err == "warning: no live worker runs wrker; names that can be pinned: worker\n"
         https = running.ready["door"].replace("http://", "https://")

@@ -207,7 +207,7 @@ def test_address_checksum_matches_eth_utils(address: bytes, index: int, digit: s
 def test_signing_does_not_import_ethereum_libraries() -> None:
     """They would add 11 MB to every root and worker."""
     program = (
-        "import sys; from swarm import signing\n"
+        "import sys; from swarm.protocol import signing\n"
         "assert signing.is_address(signing.address_of(bytes(31) + b'1'))\n"
         "sys.exit(str({'eth_utils', 'eth_account', 'pydantic'} & set(sys.modules)))"
     )

@@ -151,10 +151,10 @@ def test_outcome_survives_sigkill_after_put(tmp_path: Path) -> None:
 import os, pathlib, sys, trio
 from swarm.protocol.poll import Done
 from swarm.worker.outbox.journal import open_journal
-from swarm.worker.outbox.records import Record, State
+from swarm.worker.outbox.records import JournalRecord, State
 async def main():
     async with open_journal(pathlib.Path(sys.argv[1]), clock=lambda: 0.0) as journal:
-        await journal.put(Record(task=sys.argv[2], fence=7, state=State.READY, report=Done(
+        await journal.put(JournalRecord(task=sys.argv[2], fence=7, state=State.READY, report=Done(
             task=sys.argv[2], fence=7, cid=sys.argv[3])))
         os.kill(os.getpid(), 9)
 trio.run(main)
