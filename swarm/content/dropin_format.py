@@ -1,4 +1,4 @@
-"""The format of the drop-ins' tasks: its number, and the names that tasks and their results carry.
+"""The format of the drop-ins' tasks: the names that tasks and their results carry.
 
 A worker resolves these names in its own release, and they are part of the fingerprints with which a run is resumed.
 They must therefore stay the same when the code moves. To move a function that is listed here, keep its name and its
@@ -15,10 +15,6 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from swarm.content.locations import Location
-from swarm.errors import ConfigurationError
-
-#: Raise this if a task or a journal of the current format would be misread.
-FORMAT: Final = 1
 
 #: The function that every task calls.
 RUNNER: Final = Location("swarm.dropin.runner", "run")
@@ -44,9 +40,9 @@ ERROR_COPY: Final = "_swarm_copy"
 UNCHANGED: Final = "swarm-shared:unchanged"
 CHANGED: Final = "swarm-shared:changed"
 
-#: The JSON of a ``Clearance`` may follow this, after the pickles of a task's calls.
+#: The JSON of a ``Clearance`` may follow this, after the pickles of a task's calls. A stored task has a further line,
+#: which is ignored.
 CLEARANCE_PREFIX: Final = b"\nswarm-clearance:"
-_NUMBER_PREFIX: Final = b"\nswarm-format:"
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
 
@@ -61,20 +57,3 @@ def split_verdict(results: list[Any]) -> tuple[list[Any], bool | None]:
     if results and type(results[-1]) is str and results[-1] in (UNCHANGED, CHANGED):
         return results[:-1], results[-1] == UNCHANGED
     return results, None
-
-
-def add_format(calls: bytes) -> bytes:
-    """Append the format's number to the pickle of a task's calls. ``pickle.loads`` ignores whatever follows that."""
-    return b"%b%b%d" % (calls, _NUMBER_PREFIX, FORMAT)
-
-
-def check_format(calls: bytes) -> None:
-    """Raise ``ConfigurationError`` if a task has a later format than this release knows."""
-    _, prefix, digits = calls.rpartition(_NUMBER_PREFIX)
-    # A stored task of 0.4.0 has no number. Its arguments may contain the prefix, but its pickle ends with a full stop.
-    number = int(digits) if prefix and digits.isdigit() else 1
-    if number > FORMAT:
-        raise ConfigurationError(
-            f"the call was not run, because its task has format {number} and the worker knows formats up to {FORMAT}",
-            hint="ask the worker's owner to upgrade task-swarm",
-        )

@@ -15,7 +15,6 @@ import pytest
 import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene, until
-from swarm.client import Client
 from swarm.content import dropin_format
 from swarm.content.cid import raw_cid
 from swarm.content.serialization.codec import Codec
@@ -180,10 +179,6 @@ def test_remote_run_resumes_with_the_results_of_both_releases(homes, root):
     assert "Reused the results of 4 of 5 calls." in messages
     assert "saved matcha" in messages
     check_files(homes / "remote")
-    with Client(root.url, root.operator_key) as client:
-        newest = max(client.tasks(), key=lambda task: task.created_at)
-        _, calls, *_ = read_arguments(newest.spec, str)
-    assert calls.endswith(b"swarm-format:1")
 
 
 @pytest.mark.sandbox

@@ -22,7 +22,7 @@ from typing import Any, Final
 
 import msgspec
 
-from swarm.content.dropin_format import CHANGED, CLEARANCE_PREFIX, ERROR, UNCHANGED, check_format, pin
+from swarm.content.dropin_format import CHANGED, CLEARANCE_PREFIX, ERROR, UNCHANGED, pin
 from swarm.content.environment import MACHINE_VARIABLES, Clearance
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
@@ -231,7 +231,6 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
     may_sign: bool = True,
     submitted_ns: int = 0,
     umask: int | None = None,
-    **later_options: object,
 ) -> list[object]:
     """Run a group of calls, and return the packed result or the exception of each one that ran.
 
@@ -253,10 +252,8 @@ def run(  # noqa: PLR0917 -- every task would repeat the keywords
         may_sign: A host that has a key may return signed pickles. Only the hosts of ``--on`` get this option.
         submitted_ns: For added hosts, the time of the last call's submission, on the caller's monotonic clock.
         umask: For the same hosts, the program's umask.
-        later_options: Those of a later format, whose tasks must get as far as the check of their number.
     """
     get_watcher().start()
-    _check_task(calls, later_options)
     PROCESS.has_run = True
     if view := get_view():
         view.recorder.begin_task()
@@ -306,12 +303,6 @@ def _detach(value: object) -> object:
 def _pack(own_modules: Sequence[str], may_pickle: bool, may_sign: bool, value: object) -> object:
     key = get_result_key() if may_sign else ""
     return pack_result(value, own_modules, may_pickle=may_pickle, dumps=dumps, key=key)
-
-
-def _check_task(calls: bytes, later_options: Mapping[str, object]) -> None:
-    check_format(calls)
-    if later_options:
-        raise TypeError(f"run() got an unexpected keyword argument {min(later_options)!r}")
 
 
 @contextlib.contextmanager

@@ -10,7 +10,7 @@ import msgspec
 
 from swarm.content.call_text import summarize_arguments
 from swarm.content.call_values import InputFile
-from swarm.content.dropin_format import CLEARANCE_PREFIX, add_format
+from swarm.content.dropin_format import CLEARANCE_PREFIX
 from swarm.dropin.calls import Call, index_parts
 from swarm.dropin.pickles.parts import Part
 from swarm.dropin.receiving.routes import PickledRoute, SentPickledRoute
@@ -61,7 +61,7 @@ def draft_group(
         data += CLEARANCE_PREFIX + msgspec.json.encode(route.gaps.clearance)
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)
-    args = (sources, add_format(data), shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
+    args = (sources, data, shipment.state, layers, shipment.own_modules, route.may_pickle, limit_s)
     options |= _describe_files(shipment, calls)
     if shipment.witness is not None:
         options["witnessed"] = (*shipment.witness, *task)

@@ -11,7 +11,7 @@ import attrs
 import pytest
 
 from swarm.api.results import Result
-from swarm.content.dropin_format import CHANGED, UNCHANGED, add_format
+from swarm.content.dropin_format import CHANGED, UNCHANGED
 from swarm.dropin.calls import Call, Context, FutureReceiver, Series, SharedChunk
 from swarm.dropin.job.shipment import Shipment, draft_group
 from swarm.dropin.lanes.base import Lane, Outcome
@@ -434,7 +434,7 @@ def test_a_paid_task_asks_for_a_verdict():
     route = SimpleNamespace(may_pickle=False, gaps=None, encode_arguments=lambda args, _: args)
     shipment = attrs.evolve(context.shipment, route=SimpleNamespace(refresh=lambda: route))
     _, data, *_, limit_s = draft_group(context.function, shipment, group.calls, group.limit_s).arguments
-    assert data != add_format(pickle.dumps(pickle.loads(data)))  # noqa: S301
+    assert data != pickle.dumps(pickle.loads(data))  # noqa: S301
     assert limit_s is None
 
 
