@@ -26,7 +26,7 @@ from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
 from swarm.functions.conda_packages import METADATA_DIRECTORY
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
-from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.files import check_file
 from swarm.privacy.known import list_secrets
 from swarm.privacy.names import check_private
 
@@ -82,7 +82,7 @@ class Installed:
             if one.read("INSTALLER").strip() != "conda" or not find_root(str(one.directory), self._prefixes):
                 paths = _list_distribution_files(one, has_python=self.has_python)
                 found.append(Package(one.name, tuple(paths), _LOCAL_TAG.search(one.read("WHEEL")) is not None))
-        seen = {str(path) for path, decision in self._edited.items() if not decision.is_sent}
+        seen = set(map(str, self._edited))
         packages = []
         for package in found:
             packages.append(package._replace(paths=tuple(sorted(set(package.paths) - seen))))
@@ -141,10 +141,10 @@ class Installed:
         mount = find_root(path, self.mounts)
         return mount is not None and not all(map(_is_listed, path.removeprefix(mount).split("/")))
 
-    def decide_files(self) -> dict[Path, Decision]:
-        """Return the decisions on the files that may be private: edited ones, and those that no index has."""
-        decisions = {path: one for source in self._list_distributions() for path, one in _decide_files(source).items()}
-        return decisions | self._edited
+    def list_secret_files(self) -> dict[Path, str]:
+        """Return why each private file stays. Only edited files, and those that no index has, are searched."""
+        reasons = {path: one for source in self._list_distributions() for path, one in _check_files(source).items()}
+        return reasons | self._edited
 
     def describe(self) -> Iterator[str]:
         """Yield a line for each environment, and one for the other packages."""
@@ -167,8 +167,8 @@ class Installed:
         return sorted(found - self.paths - set(map(str, self._edited)))
 
     @functools.cached_property
-    def _edited(self) -> dict[Path, Decision]:
-        return {path: one for environment in self.environments for path, one in _decide_edited(environment)}
+    def _edited(self) -> dict[Path, str]:
+        return {path: one for environment in self.environments for path, one in _check_edited(environment)}
 
     @functools.cached_property
     def _directories(self) -> frozenset[str]:
@@ -253,15 +253,15 @@ def _list_conda_packages(environment: CondaEnvironment) -> Iterator[Package]:
         yield Package(record.name, paths, is_native, record.is_public)
 
 
-def _decide_edited(environment: CondaEnvironment) -> Iterator[tuple[Path, Decision]]:
+def _check_edited(environment: CondaEnvironment) -> Iterator[tuple[Path, str]]:
     """Yield the files that have changed since conda installed them, and that may have a secret."""
     known = list_secrets()
     for record, paths in _locate_records(environment):
         for path in paths:
             status = os.lstat(path)
             is_edited = stat.S_ISREG(status.st_mode) and status.st_mtime_ns > record.written_ns
-            if is_edited and (decision := decide_file(Path(path), known)).reason:
-                yield Path(path), decision
+            if is_edited and (reason := check_file(Path(path), known)):
+                yield Path(path), reason
 
 
 def _locate_records(environment: CondaEnvironment) -> Iterator[tuple[Record, tuple[str, ...]]]:
@@ -281,11 +281,11 @@ def _locate_records(environment: CondaEnvironment) -> Iterator[tuple[Record, tup
 
 def _list_distribution_files(distribution: Distribution, *, has_python: bool) -> Iterator[str]:
     root = str(distribution.directory.parent)
-    decisions = _decide_files(distribution)
+    withheld = _check_files(distribution)
     for path in _list_recorded(distribution):
         if path.endswith("/direct_url.json"):  # its URL may have a password
             continue
-        if Path(path) in decisions and not decisions[Path(path)].is_sent:
+        if Path(path) in withheld:
             continue
         if has_python or find_root(path, [root]) or not _is_python_script(path):  # its interpreter stays here
             yield path
@@ -299,20 +299,22 @@ def _list_recorded(distribution: Distribution) -> list[str]:
 
 
 @functools.cache
-def _decide_files(distribution: Distribution) -> dict[Path, Decision]:
+def _check_files(distribution: Distribution) -> dict[Path, str]:
     if not distribution.read("direct_url.json") or distribution.read("INSTALLER").strip() == "conda":
         return {}
     root = distribution.directory.parent
     known = list_secrets()
-    decisions = {}
+    reasons = {}
     for path in distribution.list_files():
         file = root / path
-        is_library = ".so" in file.suffixes  # auditwheel has put those in hidden directories
-        if not is_library and (reason := next(filter(None, map(check_private, Path(path).parts)), None)):
-            decisions[file] = Decision(False, reason)
-        elif file.is_file() and (decision := decide_file(file, known)).reason:
-            decisions[file] = decision
-    return decisions
+        reason = None
+        if ".so" not in file.suffixes:  # auditwheel has put libraries in hidden directories
+            reason = next(filter(None, map(check_private, Path(path).parts)), None)
+        if reason is None and file.is_file():
+            reason = check_file(file, known)
+        if reason is not None:
+            reasons[file] = reason
+    return reasons
 
 
 def _select_existing(prefix: str, recorded: Iterable[str]) -> Iterator[str]:

@@ -186,7 +186,7 @@ def collect_project(
         modules = _find_modules(locations, included, selection)
         own = {name: module for name, module in modules.items() if module.distribution is None}
         imported = _list_distributions(modules.values())
-        file = script or next((own[one.module].file for one in locations[:1] if one.module in own), None)
+        file = script or _find_first_file(locations, own)
         dependencies = IN_PLACE
         installed = Installed()
         if not is_in_place:
@@ -210,6 +210,13 @@ def collect_project(
         may_copy=may_copy,
         installed=installed,
     )
+
+
+def _find_first_file(locations: Sequence[Location], own: Mapping[str, Module]) -> Path | None:
+    """Return the module of the first function, if that belongs to the project."""
+    if locations and locations[0].module in own:
+        return own[locations[0].module].file
+    return None
 
 
 def _is_available(directory: str, layout: Layout) -> bool:

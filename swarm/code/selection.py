@@ -20,7 +20,7 @@ from swarm.formatting.secrets import is_credential_name
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import Distribution
 from swarm.functions.imports import Module
-from swarm.privacy.files import Decision, decide_file, describe_decisions
+from swarm.privacy.files import check_file, describe_withheld
 from swarm.privacy.known import list_secrets
 from swarm.privacy.names import CREDENTIALS, HIDDEN, OWN_KEY, is_data_directory
 
@@ -37,7 +37,7 @@ _METADATA_FILES: Final = ("METADATA", "PKG-INFO", "entry_points.txt", "requires.
 class Selection:
     """The files of a bundle.
 
-    Hidden files, keys, credentials and ignored files stay behind, unless the user names each by itself.
+    Hidden files, ignored files and those with secrets stay behind, unless the user names each by itself.
 
     Args:
         is_shared: Returns whether a path is sent anyway, as one of a drop-in's shared files.
@@ -52,17 +52,16 @@ class Selection:
         self.files: Final[dict[Path, Path]] = {}
         self._ignores: Final = ignores
         self._is_shared: Final = is_shared
-        self._decide: Final = functools.cache(functools.partial(decide_file, known=list_secrets()))
+        self._check_file: Final = functools.cache(functools.partial(check_file, known=list_secrets()))
         self._packages: Final[set[Path]] = set()
         self._size_bytes = 0
-        #: The reason for each file that stays behind, or that is sent although it may be private.
+        #: The reason for each file that stays behind.
         self._left_out: Final[dict[Path, str]] = {}
-        self._doubtful: Final[dict[Path, str]] = {}
         self._imported: Final[set[Path]] = set()
 
     def list_warnings(self) -> Iterator[str]:
         sent = set(self.files.values())
-        decisions = {file: Decision(True, reason) for file, reason in self._doubtful.items()}
+        others = {}
         for file, reason in self._left_out.items():
             if file in sent:
                 continue
@@ -70,8 +69,8 @@ class Selection:
                 hint = _advise(file, reason)
                 yield f"The code imports {show_path(file)}, which is not sent, because {reason}.\n{hint}"
             else:
-                decisions[file] = Decision(False, reason)
-        yield from describe_decisions(decisions)
+                others[file] = reason
+        yield from describe_withheld(others)
 
     def add_module(self, module: Module, *, is_required: bool) -> None:
         """Add a module. A package is added whole, because it may import its modules by computed names."""
@@ -90,12 +89,12 @@ class Selection:
             self._imported.add(module.file)
             self._left_out[module.file] = reason
             return
-        self._add(module.path, module.file, module.root)
+        self._add(module.path, module.file)
         directory = module.file.parent
         if module.is_package and self._packages.isdisjoint(module.file.parents):
             self._packages.add(directory)
             for file in self._walk(directory, module.root, is_source=True):
-                self._add(module.path.parent / file.relative_to(directory), file, module.root)
+                self._add(module.path.parent / file.relative_to(directory), file)
 
     def add_data(self, source: Path, roots: Sequence[Path]) -> None:
         """Add a file or a directory, at the same place relative to the modules."""
@@ -105,13 +104,16 @@ class Selection:
         root = next((root for root in roots if source.is_relative_to(root)), None)
         if root is None:
             raise ConfigurationError(f"{source} cannot be included, because it is outside the project", hint=_PUT_HINT)
-        reason = self._check(source, root)
-        if reason is not None and source.is_file():  # the user has named it by itself
-            self._doubtful[source] = reason
-        elif reason is not None:
+        if not source.is_dir():  # the user has named it by itself
+            self._add(source.relative_to(root), source)
+            return
+        if reason := self._check(source, root):
             raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
-        for file in self._walk(source, root, is_source=False) if source.is_dir() else [source]:
-            self._add(file.relative_to(root), file, root)
+        for file in self._walk(source, root, is_source=False):
+            if file.resolve().is_relative_to(root.resolve()):
+                self._add(file.relative_to(root), file)
+            else:
+                self._left_out[file] = f"it links to {file.resolve()}"
 
     def add_distribution(self, distribution: Distribution) -> None:
         """Add the files that a distribution has installed, and its metadata."""
@@ -122,7 +124,7 @@ class Selection:
             if reason and not (reason == CREDENTIALS and is_published_module):
                 self._left_out[root / path] = reason
             elif (root / path).is_file():
-                self._add(path, root / path, root if distribution.is_from_source else None)
+                self._add(path, root / path)
         self.add_metadata(distribution)
 
     def add_metadata(self, distribution: Distribution) -> None:
@@ -134,10 +136,7 @@ class Selection:
     def _check(self, path: Path, root: Path) -> str | None:
         """Return why a path below a project's directory must not be sent, or None. A link's target counts too."""
         reason = self._find_reason(path, root)
-        if reason is not None and self._is_shared(path):
-            self._doubtful[path] = reason
-            return None
-        return reason
+        return None if reason is None or self._is_shared(path) else reason
 
     def _find_reason(self, path: Path, root: Path) -> str | None:
         target = path.resolve()
@@ -145,9 +144,11 @@ class Selection:
             return HIDDEN
         if is_data_directory(str(path)):
             return OWN_KEY
-        for decision in map(self._decide, filter(Path.is_file, {path, target})):
-            if not decision.is_sent:
-                return decision.reason
+        if path.suffix != ".py" and any(map(is_credential_name, _list_names(path, root))):
+            return CREDENTIALS
+        for file in filter(Path.is_file, {path, target}):
+            if reason := self._check_file(file):
+                return reason
         is_built = _GENERATED.fullmatch(path.name) or (path.suffix == COMPILED_SUFFIX and path.suffix in self._suffixes)
         if not is_built and any(self._ignores.is_ignored(one, root) for one in {path, target}):
             return _IGNORED
@@ -161,15 +162,12 @@ class Selection:
                 self._left_out[path] = "it is not a regular file or directory"
             elif reason := self._check(path, root):
                 self._left_out[path] = reason
-            elif path.is_dir() and is_credential_name(path.name):
-                self._left_out[path] = CREDENTIALS
             elif path.is_dir():
                 yield from self._walk(path, root, is_source=is_source)
             else:
                 yield path
 
-    def _add(self, path: Path, source: Path, root: Path | None = None) -> None:
-        """Add a file. ``root`` is the project's directory, if the file belongs to the project."""
+    def _add(self, path: Path, source: Path) -> None:
         if path not in self.files:
             self._size_bytes += measure_member(source.stat().st_size)
         if not self.files.setdefault(path, source).samefile(source):
@@ -177,14 +175,6 @@ class Selection:
         if self._size_bytes > MAX_BUNDLE_BYTES:
             limit = format_bytes(MAX_BUNDLE_BYTES)
             raise ConfigurationError(f"with {source}, the code and its files exceed {limit}", hint=_PUT_HINT)
-        if root is None:
-            return
-        if reason := self._decide(source).reason:
-            self._doubtful.setdefault(source, reason)
-        if source.suffix != ".py" and any(map(is_credential_name, path.parts)):
-            self._doubtful.setdefault(source, CREDENTIALS)
-        if not source.resolve().is_relative_to(root.resolve()):
-            self._doubtful.setdefault(source, f"it links to {source.resolve()}")
 
 
 def _advise(module: Path, reason: str) -> str:
@@ -200,8 +190,12 @@ def _advise(module: Path, reason: str) -> str:
     )
 
 
+def _list_names(path: Path, root: Path) -> tuple[str, ...]:
+    return path.relative_to(os.path.commonpath([path, root])).parts
+
+
 def _is_hidden(path: Path, root: Path) -> bool:
-    return any(name.startswith(".") for name in path.relative_to(os.path.commonpath([path, root])).parts)
+    return any(name.startswith(".") for name in _list_names(path, root))
 
 
 def _may_be_module(path: Path, suffixes: Sequence[str]) -> bool:

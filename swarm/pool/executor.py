@@ -249,13 +249,14 @@ class Pool(Executor):
         """Upload a file or a directory, and return a handle that can be passed to any number of this pool's calls.
 
         A function receives the handle as a read-only ``pathlib.Path``. Each worker downloads the content once. A
-        directory is sent whole, after a warning that names its keys and credentials.
+        directory is sent whole.
 
         Args:
             path: The file or directory.
             timeout: The number of seconds after which the upload stops, and ``TimeoutError`` is raised.
 
         Raises:
+            ConfigurationError: A directory has a key or another secret. A file is sent whatever it has.
             OSError: The file cannot be read.
         """
         file = Path(path)

@@ -14,7 +14,6 @@ from swarm.formatting import shell
 from swarm.formatting.counts import format_list, list_names
 from swarm.formatting.terminal import escape_line, escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG
-from swarm.privacy.files import find_secret_files
 from swarm.privacy.names import is_environment, is_secret_path
 
 if TYPE_CHECKING:
@@ -197,12 +196,3 @@ def choose_shared_path(name: str) -> str:
     parent = os.path.dirname(name)
     is_too_wide = Path.home().is_relative_to(parent) or parent == tempfile.gettempdir()
     return name if is_too_wide or os.path.isdir(name) else parent
-
-
-def warn_of_secrets(path: Path) -> None:
-    """Name the private files that ``put`` is about to send."""
-    if lines := [f"{file}: {reason}" for file, reason in find_secret_files(path)]:
-        heading = "put() is sending these files, and workers' owners can read them:"
-        POOL_LOG.warning(
-            "%s\nTo keep them here, put only the files that calls need.", format_list(heading, lines, len(lines))
-        )

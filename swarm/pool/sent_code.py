@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Container, Sequence
 from functools import partial
@@ -29,6 +30,8 @@ from swarm.pool.calls import Draft, PendingCall
 from swarm.pool.log import POOL_LOG
 from swarm.pool.notices import Notices
 from swarm.pool.routes import InstalledRoute, Route, format_worker_command
+from swarm.privacy.known import list_secrets
+from swarm.privacy.search import search_data
 from swarm.wire import MAX_REQUIRED_LABELS
 
 if TYPE_CHECKING:
@@ -199,6 +202,7 @@ class Router:
 
         try:
             project = collect_project([definition.location for definition in definitions], self._included)
+            _check_command_line(project.argv)
             bundle = Bundle(definitions[0].name, project, partial(self._client.upload_input, self._job), self._notices)
         except OSError as exc:
             raise ConfigurationError(f"the code cannot be read: {exc}") from exc
@@ -208,6 +212,14 @@ class Router:
             for one in definitions
         ]
         return self._add_stamps(routes, _stamp_globals(definitions, project.modules))
+
+
+def _check_command_line(argv: Sequence[str]) -> None:
+    if finding := next(search_data(os.fsencode("\n".join(argv)), list_secrets()), None):
+        raise ConfigurationError(
+            f"the function's modules read the command line, which has {finding}",
+            hint="read it only below if __name__ == '__main__', and pass calls what they need",
+        )
 
 
 def _list_definitions(draft: Draft) -> list[Definition]:

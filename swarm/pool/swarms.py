@@ -29,7 +29,6 @@ from swarm.model import Cid
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
 from swarm.pool.log import POOL_LOG
-from swarm.pool.notices import warn_of_secrets
 from swarm.pool.processes import BROKER, PROCESSES_VARIABLE, Processes
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
 from swarm.pool.sent_code import Router
@@ -37,6 +36,7 @@ from swarm.pool.starter import Ending, Starter
 from swarm.pool.tasks import TaskBuilder
 from swarm.pool.waiting import FIRST_RESPONSE_S
 from swarm.pool.watcher import Watcher, warn_of_gas
+from swarm.privacy.files import refuse_secret_files
 from swarm.process.idle import Idle, keep_idle, take_idle
 from swarm.process.platform import count_cores
 from swarm.wire import MAX_SLOTS, Submission
@@ -113,7 +113,8 @@ class SharedSwarm:
         draft.max_calls_per_child = self._processes.max_calls_per_child
 
     def check_upload(self, path: Path) -> None:
-        warn_of_secrets(path)
+        if path.is_dir():
+            refuse_secret_files(path)
 
     def connect(self, resources: ExitStack) -> Client:
         """Return the client for a job. Closing ``resources`` releases it."""

@@ -1,4 +1,4 @@
-"""The decision whether a file is sent, and whether that needs a warning."""
+"""The decision whether a file must stay on this machine."""
 
 from __future__ import annotations
 
@@ -7,8 +7,9 @@ import os
 import stat
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
+from swarm.errors import ConfigurationError
 from swarm.formatting.counts import format_list
 from swarm.formatting.paths import show_path
 from swarm.formatting.secrets import has_private_key, is_credential_name, is_key_name
@@ -16,8 +17,6 @@ from swarm.privacy import names, search
 from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets, read_text
 from swarm.process.platform import read_start_time_ns
 
-#: Every ``CACHEDIR.TAG`` starts with this.
-_CACHE_TAG: Final = b"Signature: 8a477f597d28d172789f06886806bc55"
 _READABLE_BY_OTHERS: Final = stat.S_IRGRP | stat.S_IROTH
 _MAX_LISTED: Final = 50
 _READ_BYTES: Final = 1024 * 1024
@@ -27,36 +26,27 @@ _OVERLAP_BYTES: Final = 512
 _MAX_SOURCE_LINE_BYTES: Final = 1000
 
 
-class Decision(NamedTuple):
-    """Whether a file is sent. One that is sent has a reason only if it needs a warning."""
+def check_file(path: Path, known: Mapping[bytes, str]) -> str | None:
+    """Return why a regular file stays unless the user names it by itself, or None.
 
-    is_sent: bool
-    reason: str | None = None
+    Whoever lists a directory applies ``check_private`` first. ``known`` is the result of ``list_secrets``.
 
-
-def decide_file(path: Path, known: Mapping[bytes, str], *, is_named: bool = False) -> Decision:
-    """Decide on a regular file, or raise ``OSError``. Whoever lists a directory applies ``check_private`` first.
-
-    Args:
-        path: The file.
-        known: The result of ``list_secrets``.
-        is_named: The user has named this file by itself, so it is sent whatever it is.
+    Raises:
+        OSError: The file cannot be read.
     """
     if is_key_name(path.name):
-        return Decision(is_named, names.KEY)
-    if is_named and names.is_data_directory(str(path.parent)):
-        return Decision(True, names.OWN_KEY)
+        return names.KEY
     text = read_text(path)
     for window in _read_windows(path) if text is None else [text]:
         if has_private_key(window):
-            return Decision(is_named, names.KEY)
+            return names.KEY
         if search.OWN_KEY.search(window):
-            return Decision(is_named, names.OWN_KEY)
+            return names.OWN_KEY
     if is_credential_name(path.name) or names.is_password_store(str(path)):
-        return Decision(is_named, names.CREDENTIALS)
+        return names.CREDENTIALS
     if finding := next(_search_file(path, text, known), None):
-        return Decision(True, f"it has {finding}")
-    return Decision(True, names.check_private(path.name) if is_named else None)
+        return f"it has {finding}"
+    return None
 
 
 def check_mode(path: Path, own_paths: Iterable[str], umask: int) -> str | None:
@@ -75,7 +65,7 @@ def check_mode(path: Path, own_paths: Iterable[str], umask: int) -> str | None:
 
 
 def _search_file(path: Path, text: bytes | None, known: Mapping[bytes, str]) -> Iterator[str]:
-    yield from search.search_data((text or b"").removeprefix(_CACHE_TAG), known)
+    yield from search.search_data(text or b"", known)
     if path.suffix == ".ipynb":  # its images can push its code beyond the limits of the search
         with path.open("rb") as file:
             source = b"".join(line for line in file if len(line) <= _MAX_SOURCE_LINE_BYTES)
@@ -99,23 +89,23 @@ def _read_windows(path: Path) -> Iterator[bytes]:
             yield window
 
 
-def describe_decisions(decisions: Mapping[Path, Decision], limit: int = _MAX_LISTED) -> Iterator[str]:
-    """Yield a list of the files that stay here, and one of those that are sent with a warning."""
-    for is_sent, heading in (
-        (False, "These files are not sent:"),
-        (True, "These files are sent, and workers' owners can read them:"),
-    ):
-        lines = [
-            f"{show_path(path)}: {decision.reason}"
-            for path, decision in sorted(decisions.items())
-            if decision.is_sent == is_sent and decision.reason is not None
-        ]
-        if lines:
-            yield format_list(heading, lines, len(lines) if is_sent else limit)
+def describe_withheld(reasons: Mapping[Path, str], limit: int = _MAX_LISTED) -> Iterator[str]:
+    """Yield a list of the files that stay here, if there are any."""
+    if lines := [f"{show_path(path)}: {reason}" for path, reason in sorted(reasons.items())]:
+        yield format_list("These files are not sent:", lines, limit)
 
 
-def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
-    """Yield what deserves a warning when everything at or below a path is sent, with the reason. Links are followed."""
+def refuse_secret_files(directory: Path) -> None:
+    """Raise ``ConfigurationError`` if a directory that would be sent whole has a secret."""
+    if lines := [f"{path}: {reason}" for path, reason in _find_secret_files(directory)]:
+        raise ConfigurationError(
+            format_list(f"{directory} was not sent, because it has private files:", lines, _MAX_LISTED),
+            hint="move them out of it; to send one, name it by itself: pool.put(FILE)",
+        )
+
+
+def _find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
+    """Yield the private files and directories at or below a path, with the reasons. Links are followed."""
     known = list_secrets()
     visited = set()
     pending = [top]
@@ -125,12 +115,11 @@ def find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
         if any(map(is_credential_name, (path.name, target.name, target.parent.name))):
             yield path, names.CREDENTIALS
         elif path.is_file():
-            reasons = (decide_file(one, known).reason for one in {path, target})
+            reasons = (check_file(one, known) for one in {path, target})
             if reason := next(filter(None, reasons), None):
                 yield path, reason
-        if not path.is_dir() or path.name in (".git", "site-packages") or path.resolve() in visited:
-            continue
-        visited.add(path.resolve())
-        if reason := names.check_directory(str(path)):  # an environment's packages have keys for their tests
+        elif reason := names.check_directory(str(path)):
             yield path, reason
-        pending += sorted(path.iterdir(), reverse=True)
+        elif path.is_dir() and path.resolve() not in visited:
+            visited.add(path.resolve())
+            pending += sorted(path.iterdir(), reverse=True)

@@ -74,7 +74,7 @@ def list_secret_variables() -> Iterator[tuple[str, str]]:
 
 
 def list_secrets() -> Mapping[bytes, str]:
-    """Return the values that deserve a warning wherever they occur, each with its origin."""
+    """Return the values that count as secrets wherever they occur, each with its origin."""
     return _list_secrets(os.getcwd(), tuple(os.environ.items()))
 
 

@@ -24,8 +24,14 @@ _LONG_RUN: Final = b"\1" * 14
 
 #: This project's API keys.
 OWN_KEY: Final = compile_lazily(rb"s(?<![A-Za-z]s)(?:rq|op|wk)_[\w-]{43}(?![\w-])")
-#: The keys of GitLab, Hugging Face, OpenAI and Anthropic, and the webhooks of Slack and Discord. They are not among
-#: ``TOKEN_FORMATS``, because a variable that matches those stays here even if the code names it.
+#: A text that only quotes a key's header goes on with a few characters and an ellipsis, or with prose.
+_WHOLE_KEY: Final = compile_lazily(
+    rb"PRIVATE KEY(?: BLOCK)?-----(?:(?!-----).){0,5000}?[A-Za-z0-9+/]{40}"
+    rb"|PRIVATE KEY-----\s+[A-Za-z0-9+/]++(?!\s*(?:\.\.\.|\xe2\x80\xa6)|[ ,.:])"
+    rb"|Private-Lines: \d|AGE-SECRET-KEY-1",
+    re.DOTALL,
+)
+#: The keys of GitLab, Hugging Face, OpenAI and Anthropic, and the webhooks of Slack and Discord.
 _FURTHER_FORMATS: Final = (
     r"glpat-[\w-]{20}",
     r"hf_[A-Za-z0-9]{30}",
@@ -35,7 +41,7 @@ _FURTHER_FORMATS: Final = (
 )
 #: An unbounded repetition would take quadratic time.
 _BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
-_TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode() + b"|" + OWN_KEY.pattern)
+_TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode())
 _CURL_LOGIN: Final = compile_lazily(rb"""curl [^\n]{0,200}?(?<= )(?:-u ?|--user )["']?([\w.@-]+):([^\s"'$]{6,200})""")
 _URL_CREDENTIALS: Final = compile_lazily(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
 #: The end of a name, and its value: in quotes, up to the end of a line or a parameter, in SQL, in an element of XML, or
@@ -53,6 +59,11 @@ _ASSIGNMENT: Final = compile_lazily(
 _TEXT: Final = compile_lazily(rb"[!-~]{6}")
 #: Without quotes, such a value is probably code.
 _IDENTIFIER: Final = compile_lazily(rb"[A-Za-z_.]+|[A-Za-z\d]{0,12}([_.][A-Za-z\d]{0,12})+")
+#: These are secret in a URL's query or in a cookie. Elsewhere, they are the columns of ordinary data.
+_PARAMETER_NAME: Final = compile_lazily(r"(?i)key|(.*[_-])?(session(_id)?|sid|sig|signature)")
+_TOKEN_VALUE: Final = compile_lazily(r"(?a)[\w+/.:=|~%-]+")
+#: The name of a key's type or file, as in ``private_key: "PrivateKey"``.
+_KEY_LABEL: Final = compile_lazily(r"[\w.]+Key|[\w-]+\.(json|key|pem|txt)")
 _NAME_START: Final = compile_lazily(rb"[\w-]*\Z")
 
 
@@ -69,8 +80,10 @@ def search_data(data: bytes, known: Mapping[bytes, str]) -> Iterator[str]:
             data = data.replace(value, b"\0" * len(value))  # it needs no second description
     if len(data) < _OVERLAP_BYTES and not _TEXT.search(data):  # most calls have only a few numbers
         return
-    if has_private_key(data):
-        yield "the header of a private key"
+    if has_private_key(data) and _WHOLE_KEY.search(data):
+        yield "a private key"
+    if OWN_KEY.search(data):
+        yield "a key of the swarm"
     yield from dict.fromkeys(_search_formats(data))
     yield from dict.fromkeys(_search_assignments(data))
 
@@ -118,7 +131,8 @@ def _search_assignments(data: bytes) -> Iterator[str]:
             continue
         name = _read_name(data, match)
         text = value.decode(errors="replace")
-        if not _is_secret_value(name, text, is_bare=bool(match["bare"])):
+        is_parameter = bool(match["bare"]) and match.end("ending") == match.start("bare") - 1
+        if not _is_secret_value(name, text, is_parameter=is_parameter):
             continue
         if match["length"] and items is None:
             items = {value for _, value in list_items(data)}
@@ -126,15 +140,26 @@ def _search_assignments(data: bytes) -> Iterator[str]:
             yield f"a value for {name}"
 
 
-def _is_secret_value(name: str, value: str, *, is_bare: bool) -> bool:
+def _is_secret_value(name: str, value: str, *, is_parameter: bool) -> bool:
     if name.lower() == "authorization":
         return re.fullmatch(r"(?i)(basic|token) [\w+/.=-]{8,}", value) is not None or is_random(value)
-    if name.lower() == "key":  # this is a query's parameter
-        return is_bare and is_random(value)
+    if name.lower().endswith("key") and _KEY_LABEL.fullmatch(value):
+        return False
+    if _PARAMETER_NAME.fullmatch(name):
+        return is_parameter and is_random(value)
+    if name.lower().endswith("token") and not _fits_token(name, value):
+        return False
     is_passphrase = re.fullmatch("[a-z ]+", value) and name.lower().startswith("pass") and "pass" not in value
     if " " in value and not (is_passphrase or name.lower() == "cookie"):
         return False
     return is_likely_secret(name, value)
+
+
+def _fits_token(name: str, value: str) -> bool:
+    """Return False for a token of a text, or a tokenizer's special one."""
+    if _TOKEN_VALUE.fullmatch(value) is None:
+        return False
+    return name.lower() != "token" or is_random(value.replace("-", ""))
 
 
 def list_items(data: bytes) -> set[tuple[object, object]]:

@@ -1,4 +1,4 @@
-"""The judgement of one named value. Withholding a variable needs less evidence than a warning does."""
+"""The judgement of one named value. Withholding a variable needs less evidence than withholding a file or a pickle."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final
 from swarm.formatting.patterns import compile_lazily
 from swarm.formatting.secrets import ACCESS_TOKEN, is_sensitive_name
 
-_MIN_PASSWORD_CHARS: Final = 6
+MIN_PASSWORD_CHARS: Final = 6
 #: A shorter value is more likely to be a token of a text.
 _MIN_TOKEN_CHARS: Final = 12
 #: A longer value without a dot or a slash may be a passphrase.
@@ -22,7 +22,10 @@ _PASSWORD_NAME: Final = compile_lazily(
 _SHORT_PASSWORD_NAME: Final = compile_lazily(r"(?i)(?<![a-z])(pass|pwd?)$")
 _TOKEN_NAME: Final = compile_lazily(r"(?i)token$")
 #: These names look sensitive, but their values seldom are.
-_PUBLIC_NAME: Final = compile_lazily(r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(next|page)_?token$")
+_PUBLIC_NAME: Final = compile_lazily(
+    r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(change|continuation|next|page|request)_?token$"
+    r"|(cache|foreign|idempotency|object|partition|primary|row|s3|sort)[_-]key$(?-i:(?<!KEY))"
+)
 #: Even a number or a word may be a secret if its variable has such a name.
 _SUSPECT_NAME: Final = compile_lazily(
     r"(?i)(?<![a-z])(auth|cred(s|entials?)?|pass(code|wd|word)?|pepper|pin|priv(ate)?|pwd?|salt)(?![a-z])"
@@ -31,7 +34,7 @@ _SUSPECT_NAME: Final = compile_lazily(
 _SPECIAL_TOKEN: Final = compile_lazily(r"<[\w|/ ▁-]*>|\[[A-Z_]+\]")
 #: The gap in a template, an example, or the name of another variable.
 _PLACEHOLDER: Final = compile_lazily(
-    r"[<\[].*[>\]]|.*(\{.*\}|%[s(]).*|\$\w+|\*+|[A-Z_]+_(KEY|PASSWORD|SECRET|TOKEN)"
+    r"[<\[].*[>\]]|.*(\{.*\}|%[s(]).*|\$\w+|\*+|[A-Z_]+_(KEY|KEY_ID|PASSWORD|SECRET|TOKEN)"
     r"|(?i:.*(\.\.\.|xxx|your|changeme).*|(my[_-]?)?(pass|passwd|password|pwd|secret))"
 )
 _LONG_RUN: Final = compile_lazily(r"[A-Za-z\d]{16,}")
@@ -75,7 +78,7 @@ def may_be_secret(name: str, value: str) -> bool:
 
 def is_likely_secret(name: str, value: str) -> bool:
     """Return whether a name announces a secret, and its value fits. ``SORT_KEY=timestamp`` is none."""
-    if len(value) < _MIN_PASSWORD_CHARS or is_placeholder(value) or _is_location(value):
+    if len(value) < MIN_PASSWORD_CHARS or is_placeholder(value) or _is_location(value):
         return False
     if _PASSWORD_NAME.search(name):
         return True

@@ -261,7 +261,8 @@ class Variables:
     Attributes:
         eligible: The variables that may be sent.
         secret: The names of the others, which are never sent.
-        private: The eligible ones that came from a private file. They are sent only once the code names them.
+        private: The eligible ones that came from a private file, or in which the search finds a secret. Only the
+            former are sent once the code names them.
         doubtful: The inherited ones that the user's own hosts lack. See ``list_doubtful``.
     """
 
@@ -270,7 +271,7 @@ class Variables:
         values: Mapping[str, str],
         named: Collection[str],
         named_files: Collection[str],
-        settings: Iterable[Setting],
+        settings: Collection[Setting],
         secrets: SecretCheck,
     ) -> None:
         self.values: Final = values
@@ -280,12 +281,14 @@ class Variables:
             if secrets.is_public(value) and (name in named or not is_secret_variable(name, value))
         }
         self.secret: Final = self.values.keys() - self.eligible.keys()
-        settings = [one for one in settings if str(one.file) not in named_files]
-        self.private: Final = {
-            name
-            for name, value in self.eligible.items()
-            if name not in named and may_be_secret(name, value) and _comes_from(settings, name, value)
-        }
+        unnamed = {name: value for name, value in self.eligible.items() if name not in named}
+        loaded = _select_loaded(unnamed, [one for one in settings if str(one.file) not in named_files])
+        shared = {one.value for one in settings if str(one.file) in named_files}
+        self._found: Final = set(filter(has_suspect_name, loaded))
+        for name, value in unnamed.items():
+            if value not in shared and secrets.has_secret(os.fsencode(f'{name}="{value}"')):
+                self._found.add(name)
+        self.private: Final = loaded | self._found
         self.doubtful: Final[set[str]] = set()
         self._words: Final[set[str]] = set()
         #: The private and doubtful ones whose names occur in the data that is sent.
@@ -293,7 +296,7 @@ class Variables:
 
     @property
     def withheld(self) -> set[str]:
-        return self.secret | {name for name in self.private if name.upper() not in self._words}
+        return self.secret | self._found | {name for name in self.private if name.upper() not in self._words}
 
     @property
     def sent(self) -> dict[str, str]:
@@ -351,6 +354,13 @@ class Variables:
         if copier.startswith("pydantic"):
             return not self._words.isdisjoint([name.upper(), *prefixes])
         return name in self.private and not self._words.isdisjoint(prefixes)
+
+
+def _select_loaded(variables: Mapping[str, str], settings: Collection[Setting]) -> set[str]:
+    """Return the variables that come from private files, and that may be secret."""
+    return {
+        name for name, value in variables.items() if may_be_secret(name, value) and _comes_from(settings, name, value)
+    }
 
 
 def _comes_from(settings: Iterable[Setting], name: str, value: str) -> bool:

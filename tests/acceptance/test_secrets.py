@@ -1,4 +1,4 @@
-"""A program's secrets either stay on its machine, or are named before they leave."""
+"""A program's secrets stay on its machine, unless the user names them."""
 
 import pytest
 
@@ -27,39 +27,40 @@ def compare(caller, source, *options):
     return " ".join(messages.split()), functions
 
 
-def test_planted_values_stay_or_are_named(caller, lab):
+def test_planted_values_stay(caller, lab):
     source = """
-import sqlite3, types, helper
-SMTP_PASSWORD = "script-planted"
-database = sqlite3.connect(":memory:")
+import types
 settings = types.SimpleNamespace(batch=2, signer=os.environ["SIGNING"])
 URL = "postgresql://app:url-planted@db.example/app"
-def work(number):
+def plain():
     names = [name for name in os.environ if name.isupper() and os.environ[name].startswith(("stays", "sk-"))]
     assert not (names and os.path.exists("/.swarm")), f"a sandbox has {names}"
-    return settings.batch * number, len(URL), bool(database), helper.SERVICE, os.environ["REGION"]
-print(multiprocessing.Pool().map(work, range(2)))
+    return os.environ["REGION"]
+def with_file(): return os.path.exists(path := "app/data/config.yaml") and len(open(path).read())
+def with_listing(): return sorted(os.listdir("app/data"))
+def with_object(): return settings.batch
+def with_url(): return len(URL)
+for function in (plain, with_file, with_listing, with_object, with_url):
+    with multiprocessing.Pool(2) as pool:
+        print(pool.apply(function))
 """
-    files = {"helper.py": "import os\nSERVICE = len(os.environ['SERVICE'])\nAPI_KEY = 'module-planted'"}
-    files |= {"data/rclone.conf": "", "data/profile.json": lab.keys["alice"], "data/.gitignore": ""}
-    write_files(caller.directory / "app", files)
+    files = {"rclone.conf": "", "profile.json": lab.keys["alice"], "config.yaml": "password: file7planted\n"}
+    write_files(caller.directory / "app/data", files)
     messages, functions = compare(caller, source, "--read", "app/data")
-    assert functions == {"main.work"}
+    assert functions == {"main.plain", "main.with_file", "main.with_listing"}
+    assert messages.count("runs on this machine") == 4
     for notice in (
-        "Sending these environment variables: REGION, SERVICE, SIGNING",
-        "stay here: API_TOKEN, DB_PW, OPENAI To send a variable, use swarm python --env",
-        "the global settings: the value of SIGNING in .env",
-        "the global URL: a URL with a password",
-        "the top level of the script: a URL with a password, a value for SMTP_PASSWORD",
-        "looked for private files, which stay on this machine: app/.env",
-        "app/helper.py: it has a value for API_KEY",
-        "app/data/profile.json: it has a key of the swarm app/data/rclone.conf: it may have credentials",
-        "not sent: app/data/.gitignore: it is hidden app/data/profile.json: it has a key of the swarm",
+        "Sending these environment variables: REGION",
+        "stay here: API_TOKEN, DB_PW, OPENAI, SERVICE, SIGNING To send a variable, use swarm python --env",
+        "the global settings has the value of SIGNING in .env",
+        "the global URL has a URL with a password",
+        "not sent: app/data/config.yaml: it has a value for password app/data/profile.json: it has a key of the swarm",
+        "--read app/data/config.yaml",
     ):
         assert notice in messages
     assert "planted" not in messages
-    assert is_stored("module-planted", lab.worker.data)
-    assert not is_stored(lab.keys["alice"], lab.worker.data)
+    for secret in ("url-planted", "file7planted", DOTENV["SIGNING"], lab.keys["alice"]):
+        assert not is_stored(secret, lab.worker.data)
 
 
 @pytest.mark.parametrize("pool", ["fork", "joblib"])
@@ -171,16 +172,19 @@ def test_a_module_with_a_key_is_sent_only_if_it_is_named(caller, lab):
     assert compare(caller, source, "--read", "app/signing.py")[1] == {"signing.sign"}
 
 
-def test_a_later_call_may_name_a_variable(caller, lab):
+def test_a_later_call_may_name_a_variable_that_is_no_secret(caller, lab):
+    write_files(caller.directory, {"app/.env": "GREETING=Hello,world!\nDB_PW=stays7hunter"})
     source = """
 def first(): return 1
-def second(): return os.popen("echo $DB_PW").read()
+def second(): return os.popen("echo $GREETING").read()
+def third(): return os.popen("echo $DB_PW").read()
 pool = multiprocessing.Pool(2)
-print(pool.apply(first), pool.apply(second))
+print(pool.apply(first), pool.apply(second), pool.apply(third))
 """
-    messages, functions = compare(caller, source)
-    assert functions == {"main.first", "main.second"}
-    assert "Sending these environment variables: DB_PW" in messages
+    messages, _ = compare(caller, source)
+    assert "Sending these environment variables: GREETING" in messages
+    assert messages.count("runs on this machine") == 1
+    assert "third() runs on this machine, because it needs the variable DB_PW" in messages
 
 
 def test_calls_leave_the_sandbox_once_the_program_changes_its_path(caller, lab):
@@ -220,9 +224,7 @@ def test_each_file_gets_one_decision(caller, lab):
     write_files(caller.directory / "one", files | {"main.py": source})
     listing = caller.run_swarm("--dry-run", "--files", "one", "one/main.py").stdout
     for text in (listing, caller.compare("one/main.py", options=["--files", "one"])[0]):
-        sent, _, withheld = text.partition("These files are not sent:")
-        assert "  one/pkg/local_settings.py: Git ignores it" in sent
-        assert "local_settings" not in withheld
+        assert "local_settings" not in text.partition("These files are not sent:")[2]
         assert text.count("one/secrets.py: it may have credentials") == 1
     assert "if the program loads one/.env:\n  DB_PW stays here\n  REGION is sent\n" in listing
 

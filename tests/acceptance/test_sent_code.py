@@ -314,7 +314,7 @@ def test_a_failed_build_does_not_reveal_the_hash_of_the_owners_package(lab):
 
 
 @pytest.mark.git
-def test_planted_secrets_stay_out_of_a_bundle_and_put_names_them(lab, tmp_path):
+def test_planted_secrets_stay_out_of_a_bundle_and_put_refuses_them(lab, tmp_path):
     planted = "planted" * 8
     key = "-----BEGIN RSA " + f"PRIVATE KEY-----\n{planted}"
     secrets = {"app/signing.py": repr(key), "conf/deploy": key, "conf/.env": planted, "conf/.netrc": planted}
@@ -340,12 +340,9 @@ def test_planted_secrets_stay_out_of_a_bundle_and_put_names_them(lab, tmp_path):
     assert is_stored("public" * 8, lab.worker.data)
     assert not is_stored(planted, lab.root.data, lab.worker.data)
 
-    warning = lab.run_program(tmp_path / "job.py", "put").stderr.partition("put() is sending")[2]
-    assert {line.split(":")[0].strip() for line in warning.splitlines()[1:-1]} == {
-        *secrets,
-        ".git",
-        "conf/prod/token.json",
-    }
+    error = lab.run_program(tmp_path / "job.py", "put").stderr.partition("it has private files:")[2]
+    assert all(f"  {name}: " in error for name in (*secrets, ".git", "conf/prod/token.json"))
+    assert not is_stored(planted, lab.root.data, lab.worker.data)
 
 
 def test_a_failed_build_reaches_the_caller_with_its_cause(lab):

@@ -32,7 +32,7 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.secrets import remove_url_credentials
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
-from swarm.privacy.files import describe_decisions
+from swarm.privacy.files import describe_withheld
 
 if TYPE_CHECKING:
     from swarm.client import Client
@@ -93,7 +93,7 @@ def list_notices(installed: Installed, limit: int = _MAX_LISTED) -> Iterator[str
     """Yield what stays behind, and what is sent beside the packages."""
     if paths := [show_path(path) for path in installed.list_left_out()]:
         yield format_list("These files stay here, because they belong to no package:", paths, limit)
-    yield from describe_decisions(installed.decide_files())
+    yield from describe_withheld(installed.list_secret_files())
     if names := sorted(installed.list_variables().keys() - {"PYTHONPATH"}):
         yield format_list("Workers get these variables of conda:", names, limit)
     if names := installed.list_withheld():

@@ -13,7 +13,8 @@ from swarm.content.file_archive import MAX_MEMBERS, Entry, build_entry
 from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.writing import STAGING_PREFIX, remove_abandoned
 from swarm.errors import ConfigurationError
-from swarm.privacy.files import decide_file
+from swarm.privacy.files import check_file
+from swarm.privacy.known import list_secrets
 from swarm.privacy.names import check_directory, check_private
 from swarm.process.reading import LockKeepingPath
 
@@ -116,7 +117,7 @@ def is_shared(layout: Layout, path: Path) -> bool:
     real = os.path.realpath(path)
     if not _is_listed(layout, real):
         return False
-    return not path.is_file() or decide_file(LockKeepingPath(path), {}, is_named=real in layout.shared).is_sent
+    return real in layout.shared or not path.is_file() or check_file(LockKeepingPath(path), list_secrets()) is None
 
 
 def _is_listed(layout: Layout, path: str) -> bool:

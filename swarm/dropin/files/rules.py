@@ -32,7 +32,7 @@ def check_paths(paths: Iterable[str | os.PathLike[str]], option: str = "--files"
             hint = "name one directory or file at a time, as in: --read data --files results"
             raise ConfigurationError(f"{option} {given}: there is no such path", hint=hint)
         reason = check_private(os.path.basename(real))
-        if reason == HIDDEN or os.path.isfile(real):  # a private file gets a warning when it is sent
+        if reason == HIDDEN or os.path.isfile(real):  # the user has named it by itself
             reason = None
         if real == "/" or not (is_reproducible(path) and is_reproducible(real)):
             reason = "the sandbox needs that path for itself"

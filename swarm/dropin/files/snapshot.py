@@ -29,7 +29,7 @@ from swarm.dropin.files.uploads import upload_leaves
 from swarm.errors import ConfigurationError
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid, JobId
-from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.files import check_file
 from swarm.privacy.known import MAX_TEXT_BYTES, list_secrets
 from swarm.process.platform import list_shared_mappings
 from swarm.process.reading import LockKeepingPath
@@ -41,8 +41,8 @@ if TYPE_CHECKING:
 _MIN_RUN_BYTES: Final = 32 * 1024
 _MAX_RUNS: Final = 2000
 _HEADER_BYTES: Final = 100
-#: It changes with ``_Blocks``, and with the way in which runs are cut into leaves.
-_CACHE_FORMAT: Final = 3
+#: It changes with ``_Blocks``, with the search for secrets, and with the way in which runs are cut into leaves.
+_CACHE_FORMAT: Final = 4
 #: A file could change again within the resolution of its times, which is coarse if they are whole seconds.
 _FINE_TICK_NS: Final = 20_000_000
 _COARSE_TICK_NS: Final = 2_000_000_000
@@ -61,17 +61,17 @@ class _Leaf(msgspec.Struct, array_like=True):
 
 
 class _Blocks(msgspec.Struct, array_like=True):
-    """A run's leaves, and the decision on each file that needs a notice, by its index."""
+    """A run's leaves, and the reason for each file that stays behind, by its index."""
 
     leaves: list[_Leaf]
-    decisions: dict[int, Decision]
+    withheld: dict[int, str]
 
 
 class Snapshot:
     """The archive of a listing. It is never stored.
 
     Attributes:
-        decisions: Those on the files that stay behind because of their content, or that need a warning.
+        withheld: The reason for each file that stays behind because of its content.
 
     Raises:
         ConfigurationError: The files are too large.
@@ -81,7 +81,7 @@ class Snapshot:
     def __init__(self, roots: Sequence[str], stamps: Mapping[str, Stamp], report: Report) -> None:
         total_bytes = sum(stamp.size_bytes for stamp in stamps.values())
         check_size(total_bytes)
-        self.decisions: Final[dict[str, Decision]] = {}
+        self.withheld: Final[dict[str, str]] = {}
         self._runs: Final[list[tuple[_Run, _Blocks]]] = []
         file = get_cache_file("snapshots", [_CACHE_FORMAT, *roots])
         cached = read_cache_file(file, dict[str, _Blocks]) or {}
@@ -92,11 +92,11 @@ class Snapshot:
         for run in _cut(stamps, total_bytes):
             key = _digest_run(run, known)
             is_cacheable = key in cached or all(is_settled(stamp) and path not in mapped for path, stamp in run)
-            blocks = cached.get(key) or _read_blocks(run, decide_files(dict(run), roots, known))
+            blocks = cached.get(key) or _read_blocks(run, check_files(dict(run), roots, known))
             if is_cacheable:
                 current[key] = blocks
             self._runs.append((run, blocks))
-            self.decisions.update((run[index][0], decision) for index, decision in blocks.decisions.items())
+            self.withheld.update((run[index][0], reason) for index, reason in blocks.withheld.items())
             done_bytes += sum(leaf.size_bytes for leaf in blocks.leaves)
             report("Reading", done_bytes, total_bytes)
         check_size(done_bytes)
@@ -114,7 +114,7 @@ class Snapshot:
         for run, blocks in self._runs:
             if missing.isdisjoint(leaf.cid for leaf in blocks.leaves):
                 continue
-            for leaf, data in zip(blocks.leaves, _read_leaves(run, blocks.decisions), strict=True):
+            for leaf, data in zip(blocks.leaves, _read_leaves(run, blocks.withheld), strict=True):
                 if leaf.cid in missing:
                     if blake3(data).hexdigest() != leaf.checksum:
                         raise OSError(f"{run[-1][0]} or a file beside it changed while it was being sent")
@@ -130,21 +130,19 @@ def check_size(size_bytes: int) -> None:
         )
 
 
-def decide_files(
-    stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]
-) -> dict[str, Decision]:
-    """Return the decision on each listed file that stays behind, or that needs a warning."""
-    decisions = {}
+def check_files(stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]) -> dict[str, str]:
+    """Return the reason for each listed file that stays behind. The user has named the ``roots``, so they are sent."""
+    withheld = {}
     for path, stamp in stamps.items():
-        if stamp is DIRECTORY:
+        if stamp is DIRECTORY or (path in roots and os.access(path, os.R_OK)):
             continue
         try:
-            decision = decide_file(LockKeepingPath(path), known, is_named=path in roots)
+            reason = check_file(LockKeepingPath(path), known)
         except PermissionError as exc:
-            decision = Decision(False, f"it cannot be read ({exc.strerror})")
-        if decision.reason is not None:
-            decisions[path] = decision
-    return decisions
+            reason = f"it cannot be read ({exc.strerror})"
+        if reason is not None:
+            withheld[path] = reason
+    return withheld
 
 
 def is_settled(stamp: Stamp) -> bool:
@@ -176,13 +174,13 @@ def _digest_run(run: _Run, known: Mapping[bytes, str]) -> str:
     return hashlib.sha256(marshal.dumps([secrets, *((path, *stamp) for path, stamp in run)], 2)).hexdigest()
 
 
-def _read_blocks(run: _Run, decisions: Mapping[str, Decision]) -> _Blocks:
-    by_index = {index: decisions[path] for index, (path, _) in enumerate(run) if path in decisions}
+def _read_blocks(run: _Run, withheld: Mapping[str, str]) -> _Blocks:
+    by_index = {index: withheld[path] for index, (path, _) in enumerate(run) if path in withheld}
     leaves = [_Leaf(raw_cid(data), len(data), blake3(data).hexdigest()) for data in _read_leaves(run, by_index)]
     return _Blocks(leaves, by_index)
 
 
-def _read_leaves(run: _Run, decisions: Mapping[int, Decision]) -> Iterator[bytes]:
+def _read_leaves(run: _Run, withheld: Collection[int]) -> Iterator[bytes]:
     """Yield a run's part of the archive. A large file keeps its leaves if only its name or time changes."""
-    sent = (file for index, file in enumerate(run) if index not in decisions or decisions[index].is_sent)
+    sent = (file for index, file in enumerate(run) if index not in withheld)
     return build_leaves(Stored(stamp.build_entry(path), path) for path, stamp in sent)

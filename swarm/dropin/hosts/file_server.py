@@ -29,7 +29,7 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid
-from swarm.privacy.files import check_mode, decide_file
+from swarm.privacy.files import check_file, check_mode
 
 #: A file of up to this size comes with its description, which saves a round trip. Only such files are sent in advance.
 _MAX_INLINE_BYTES: Final = 64 * 1024
@@ -199,7 +199,7 @@ class FileServer:
 
     def _check_secrets(self, path: Path) -> str | None:
         own_paths = (*self._offer.paths, *self._offer.caches)
-        return decide_file(path, self._secrets).reason or check_mode(path, own_paths, self._umask)
+        return check_file(path, self._secrets) or check_mode(path, own_paths, self._umask)
 
     def _note_sent(self, path: str) -> None:
         if find_root(path, (*self._offer.paths, *self._further)) or len(self._further) > _MAX_ANNOUNCED:

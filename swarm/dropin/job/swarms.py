@@ -180,15 +180,10 @@ class OtherMachines(SharedSwarm):
 
     def check(self, data: bytes, subject: str) -> None:
         self.variables.note_data(data)
-        if findings := self._secrets.check(data, subject):
-            NOTICES.add_names(f"Sending a possible secret in {subject}", findings)
+        self._secrets.check(data, subject)
 
     def has_secret(self, data: bytes) -> bool:
-        """Return whether ``check`` would refuse a pickle, or warn of it."""
-        try:
-            return bool(self._secrets.check(data, ""))
-        except ConfigurationError:
-            return True
+        return self._secrets.has_secret(data)
 
     def read_settings(self, program: Globals) -> dict[str, Any]:
         named = self._named_variables

@@ -19,7 +19,7 @@ from swarm.dropin.files.installed import list_notices, measure_packages
 from swarm.dropin.files.listing import DIRECTORY, Listing, is_shared
 from swarm.dropin.files.offer import build_offer
 from swarm.dropin.files.rules import build_layout
-from swarm.dropin.files.snapshot import check_size, decide_files
+from swarm.dropin.files.snapshot import check_files, check_size
 from swarm.dropin.hosts.trust import find_added_host
 from swarm.dropin.options import Options, parse_options
 from swarm.errors import ConfigurationError
@@ -29,7 +29,7 @@ from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line, wrap_notice
 from swarm.functions.conda_packages import list_prefixes
 from swarm.functions.imports import Module, list_imported_names, resolve_import
-from swarm.privacy.files import Decision, describe_decisions
+from swarm.privacy.files import describe_withheld
 from swarm.privacy.known import is_dotenv, list_secrets, list_settings
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.variables import (
@@ -121,19 +121,18 @@ def _describe_files(layout: Layout, project: Project) -> Iterator[str]:
     """Describe the shared files. The notices of the code cover those that belong to it."""
     listing = Listing(layout, layout.shared)
     check_size(sum(stamp.size_bytes for stamp in listing.stamps.values()))
-    decisions = {path: Decision(False, reason) for path, reason in listing.withheld.items()}
-    decisions |= decide_files(listing.stamps, layout.shared, list_secrets())
+    withheld = listing.withheld | check_files(listing.stamps, layout.shared, list_secrets())
     sizes = {
         path: stamp.size_bytes
         for path, stamp in sorted(listing.stamps.items())
-        if stamp is not DIRECTORY and (path not in decisions or decisions[path].is_sent)
+        if stamp is not DIRECTORY and path not in withheld
     }
     lines = [f"{show_path(path)} ({format_bytes(size_bytes)})" for path, size_bytes in sizes.items()]
     lines += [f"{show_path(path)} (does not exist yet)" for path in layout.shared if not os.path.exists(path)]
     yield _list(f"{number_of(len(sizes), 'shared file', grouped=True)} ({format_bytes(sum(sizes.values()))}):", lines)
     code = set(project.files.values())
-    others = {Path(path): decision for path, decision in decisions.items() if Path(path) not in code}
-    yield from describe_decisions(others, len(others))
+    others = {Path(path): reason for path, reason in withheld.items() if Path(path) not in code}
+    yield from describe_withheld(others, len(others))
 
 
 def _describe_inherited(named: Sequence[str]) -> Iterator[str]:
@@ -158,12 +157,9 @@ def _describe_variables(layout: Layout, named: Sequence[str], main: Module, proj
         variables = Variables(list_variables(named, values), named, layout.shared, settings, SecretCheck(named))
         variables.add_words(project.list_words())
         fates = dict.fromkeys(values, "stays here") | dict.fromkeys(variables.sent, "is sent")
-        for name in variables.withheld & variables.private:
-            if name.upper() in script_words:
-                fates[name] = "is sent if the code of a call names it"
+        fates |= dict.fromkeys(variables.add_words(script_words), "is sent if the code of a call names it")
         lines = [f"{name} {fate}" for name, fate in sorted(fates.items())]
         yield _list(f"Environment variables, if the program loads {show_path(file)}:", lines)
-        yield "A value can still leave inside a global or an argument. The pool then names it."
 
 
 def _list(heading: str, lines: Sequence[str]) -> str:

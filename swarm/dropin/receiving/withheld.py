@@ -23,12 +23,14 @@ from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.terminal import escape_line
 from swarm.pool.notices import PRIVATE_REMEDY
-from swarm.privacy.files import decide_file
+from swarm.privacy.files import check_file
 from swarm.privacy.names import CREDENTIALS, KEY, OWN_KEY, check_directory, check_private, is_secret_path
 from swarm.process.reading import LockKeepingPath
 
 #: Nobody should be told to send a directory with more files than this for the sake of one.
 _MAX_EXAMINED: Final = 10_000
+#: Any other reason may be a false alarm, so the advice says how to send the file.
+_CERTAIN: Final = (CREDENTIALS, KEY, OWN_KEY)
 
 
 def describe_unshared(path: Path, layout: Layout) -> Obstacle:
@@ -45,7 +47,7 @@ def describe_refused(path: Path, reason: str, layout: Layout | None) -> Obstacle
     Naming that file limits the run to the named paths, so the options name the program's directories too.
     """
     gap = reasons.PRIVATE_FILE.about(_show(path), reason)
-    if layout is None or reason in (CREDENTIALS, KEY, OWN_KEY) or not _may_send(path):
+    if layout is None or reason in _CERTAIN or not _may_send(path):
         return gap._replace(remedy=PRIVATE_REMEDY)
     if reason == CHANGED_LINK:
         return gap._replace(remedy="Change the link in the program.")
@@ -90,11 +92,12 @@ def _may_send(path: Path) -> bool:
 
 
 def _has_key(path: Path) -> bool:
-    """Return whether a shared path has stayed for its content."""
+    """Return whether a shared path has stayed because it is a key or credentials."""
     if check_directory(str(path)):
         return True
     with contextlib.suppress(OSError):
-        return not check_private(path.name) and path.is_file() and not decide_file(LockKeepingPath(path), {}).is_sent
+        if path.is_file() and not check_private(path.name):
+            return check_file(LockKeepingPath(path), {}) in _CERTAIN
     return False
 
 

@@ -15,7 +15,7 @@ from swarm.content.call_values import InputFile
 from swarm.content.file_archive import Action, Entry, Stored, build_leaves
 from swarm.content.manifest import ContentRef
 from swarm.dropin.files.listing import DIRECTORY, WITHHELD_PATHS, Stamp
-from swarm.dropin.files.snapshot import Snapshot, decide_files
+from swarm.dropin.files.snapshot import Snapshot, check_files
 from swarm.dropin.files.tracking import Tracker
 from swarm.dropin.files.uploads import upload_archive
 from swarm.dropin.notices import MAX_LISTED, NOTICES
@@ -25,8 +25,8 @@ from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import is_terminal
 from swarm.jobs.runner import Run
-from swarm.privacy.files import Decision, describe_decisions
-from swarm.privacy.known import list_secrets
+from swarm.privacy.files import describe_withheld
+from swarm.privacy.known import is_dotenv, list_secrets
 
 #: Each process keeps the updates in memory. Beyond these limits, calls get a new snapshot, and so new processes.
 _MAX_UPDATED_PATHS: Final = 500
@@ -37,7 +37,7 @@ _MAX_INLINE_BYTES: Final = 2048
 _READ_ATTEMPTS: Final = 3
 
 #: A program may have many pools and snapshots, and names each file once.
-_announced: Final[set[tuple[str, Decision]]] = set()
+_announced: Final[set[tuple[str, str]]] = set()
 
 
 class Version(NamedTuple):
@@ -100,9 +100,9 @@ class FileUploader:
 
     def _pack(self, paths: Collection[str]) -> list[bytes]:
         stamps = {path: self._tracker.stamps[path] for path in paths if path in self._tracker.stamps}
-        decisions = decide_files(stamps, self._tracker.layout.shared, list_secrets())
-        self._announce_decisions(decisions)
-        sent = stamps.keys() - _list_withheld(decisions)
+        withheld = check_files(stamps, self._tracker.layout.shared, list_secrets())
+        self._announce_withheld(withheld)
+        sent = stamps.keys() - withheld.keys()
         entries = []
         for path in sorted(paths):
             entry = stamps[path].build_entry(path) if path in sent else Entry(os.fsencode(path), Action.DELETE)
@@ -115,9 +115,8 @@ class FileUploader:
             try:
                 with _show_progress() as report:
                     snapshot = Snapshot(tracker.layout.shared, tracker.stamps, report)
-                _announce_total(tracker.layout.shared, tracker.stamps, _list_withheld(snapshot.decisions))
-                withheld = {path: Decision(False, reason) for path, reason in tracker.withheld.items()}
-                self._announce_decisions(withheld | snapshot.decisions)
+                _announce_total(tracker.layout.shared, tracker.stamps, snapshot.withheld)
+                self._announce_withheld(tracker.withheld | snapshot.withheld)
                 with _show_progress() as report:
                     return snapshot.upload(self._run.client, self._run.job, report)
             except OSError as exc:
@@ -125,19 +124,17 @@ class FileUploader:
                 tracker.list_all()
         raise ConfigurationError(f"the shared files cannot be sent: {error}", hint="share only files that are complete")
 
-    def _announce_decisions(self, decisions: Mapping[str, Decision]) -> None:
+    def _announce_withheld(self, reasons: Mapping[str, str]) -> None:
         code = set(self._list_code())
-        new = {Path(path): one for path, one in decisions.items() if (path, one) not in _announced}
-        _announced.update(decisions.items())
-        for path, decision in new.items():
-            if not decision.is_sent and path not in code:
-                WITHHELD_PATHS[zlib.crc32(bytes(path))] = str(path)
-        for message in describe_decisions({path: one for path, one in new.items() if path not in code}, MAX_LISTED):
+        new = {Path(path): one for path, one in reasons.items() if (path, one) not in _announced}
+        new = {path: one for path, one in new.items() if path not in code}
+        _announced.update(reasons.items())
+        for path in new:
+            WITHHELD_PATHS[zlib.crc32(bytes(path))] = str(path)
+            if path.is_file() and not (path.name.startswith(".") or is_dotenv(path)):  # a listing would lack it too
+                WITHHELD_PATHS[zlib.crc32(bytes(path.parent) + b"/")] = str(path)
+        for message in describe_withheld(new, MAX_LISTED):
             NOTICES.disclose(message)
-
-
-def _list_withheld(decisions: Mapping[str, Decision]) -> set[str]:
-    return {path for path, decision in decisions.items() if not decision.is_sent}
 
 
 def _announce_total(roots: Sequence[str], stamps: Mapping[str, Stamp], withheld: Collection[str]) -> None:

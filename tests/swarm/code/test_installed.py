@@ -29,7 +29,7 @@ def test_a_wheel_from_a_file_keeps_its_keys_here(tmp_path):
     sent = {os.path.relpath(path, tmp_path / SITE) for path in installed.paths if ".dist-info" not in path}
 
     assert sent == {"fast/__init__.py", f"fast/{COMPILED.name}", "fast/.libs/libm.so.6"}
-    assert set(installed.decide_files()) == {tmp_path / SITE / path for path in private}
+    assert set(installed.list_secret_files()) == {tmp_path / SITE / path for path in private}
 
 
 def test_a_package_below_lib64_keeps_that_path(tmp_path):
@@ -109,4 +109,4 @@ def test_a_secret_that_was_added_to_a_file_of_a_package_stays(tmp_path):
     installed = Installed(frozenset([CondaEnvironment(str(tmp_path))]))
 
     assert installed.paths == {f"{tmp_path}/{path}" for path in ("conda-meta", "etc/other.ini", "share/sample.pem")}
-    assert installed.decide_files() == {tmp_path / "etc/client.ini": (False, "it looks like a key")}
+    assert installed.list_secret_files() == {tmp_path / "etc/client.ini": "it looks like a key"}

@@ -10,7 +10,7 @@ import pytest
 
 from harness.package_index import write_files
 from swarm.errors import ConfigurationError
-from swarm.privacy.files import find_secret_files
+from swarm.privacy.files import refuse_secret_files
 from tests.seeds import list_seeds
 from tests.swarm.code.projects import collect, git, install, list_paths, list_pins
 
@@ -91,7 +91,7 @@ def test_a_private_file_is_sent_only_if_it_is_named_by_itself(project, name, rea
     assert bundle.warnings == (f"These files are not sent:\n  data/{name}: {reason}",)
     bundle = collect(project, {}, f"data/{name}")
     assert list_paths(bundle) == [f"data/{name}", "job.py"]
-    assert bundle.warnings == (f"These files are sent, and workers' owners can read them:\n  data/{name}: {reason}",)
+    assert bundle.warnings == ()
 
 
 @pytest.mark.parametrize("name", ["*.py", "job", "~/.netrc"])
@@ -190,7 +190,7 @@ def test_private_modules_are_sent_only_if_they_are_named(project):
     ) in bundle.warnings
     bundle = collect(project, {}, *private)
     assert list_paths(bundle) == sorted(files | private)
-    assert bundle.warnings == ("These files are sent, and workers' owners can read them:" + reasons,)
+    assert bundle.warnings == ()
 
 
 def test_a_function_whose_module_has_a_key_is_refused_unless_that_is_included(project):
@@ -209,11 +209,21 @@ def test_a_key_is_found_anywhere_in_a_file(project, text, encoding):
     assert list_paths(collect(project, {"job.py": ""}, "data")) == ["job.py"]
 
 
-def test_a_link_out_of_the_project_is_named(project):
-    write_files(project, {"app/__init__.py": "", "../other.py": ""})
-    (project / "app/linked.py").symlink_to(project.parent / "other.py")
-    (warning,) = collect(project, {"job.py": "import app"}).warnings
-    assert warning.endswith(f"app/linked.py: it links to {project.parent}/other.py")
+def test_a_link_out_of_the_project_is_sent_only_as_a_module(project):
+    write_files(project, {"app/__init__.py": "", "data/table.csv": "", "../other.py": ""})
+    for name in ("app/linked.py", "data/linked.txt"):
+        (project / name).symlink_to(project.parent / "other.py")
+    bundle = collect(project, {"job.py": "import app"}, "data")
+    assert list_paths(bundle) == ["app/__init__.py", "app/linked.py", "data/table.csv", "job.py"]
+    assert bundle.warnings == (f"These files are not sent:\n  data/linked.txt: it links to {project.parent}/other.py",)
+
+
+def test_a_module_with_a_password_is_sent_only_if_it_is_named(project):
+    files = {"job.py": "import config", "config.py": "PASSWORD = 'Xk29fjQp7Lq'", "secrets/db.txt": ""}
+    assert list_paths(collect(project, files)) == ["job.py"]
+    assert list_paths(collect(project, {}, "config.py")) == ["config.py", "job.py"]
+    with pytest.raises(ConfigurationError, match="secrets cannot be included, because it may have credentials"):
+        collect(project, {}, "secrets")
 
 
 def test_an_editable_package_has_its_metadata_and_generated_modules(project):
@@ -247,7 +257,11 @@ def test_links_and_global_rules_count_in_another_users_repository(project, monke
         collect(project, {}, "data")
 
 
-def test_secrets_are_found_beside_a_virtual_environment_and_by_their_directory(project):
-    names = ("pyvenv.cfg", "lib/site-packages/cacert.pem", ".env", ".env.example", ".kube/config", "model.bin")
-    write_files(project, dict.fromkeys(names, ""))
-    assert [str(path) for path, _ in find_secret_files(Path())] == [".", ".env", ".kube", ".kube/config"]
+def test_a_directory_with_secrets_is_not_put(project):
+    names = ("env/pyvenv.cfg", "env/cacert.pem", ".env", ".env.example", ".kube/config", "id_rsa", "model/model.bin")
+    write_files(project, dict.fromkeys(names, "") | {"config.yaml": "password: Xk29fjQp7Lq\n"})
+    with pytest.raises(ConfigurationError, match="it has private files") as error:
+        refuse_secret_files(Path())
+    listed = [line.partition(":")[0].strip() for line in str(error.value).splitlines()[1:]]
+    assert listed == [".env", ".kube", "config.yaml", "env", "id_rsa"]
+    refuse_secret_files(Path("model"))

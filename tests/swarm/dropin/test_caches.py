@@ -7,7 +7,7 @@ import pytest
 from harness.package_index import write_files
 from swarm.content.environment import OWN_PYTHON, EnvironmentReport, Kind
 from swarm.dropin.receiving.caches import find_cache
-from swarm.privacy.files import Decision, decide_file
+from swarm.privacy.files import check_file
 
 MODEL = "hub/models--a--b/refs/main"
 OFFLINE = {"HF_HUB_OFFLINE": "1"}
@@ -67,7 +67,6 @@ def test_logins_and_settings_are_no_caches(home, file):
 def test_a_token_stays_unless_it_is_named(tmp_path):
     tag = "Signature: 8a477f597d28d172789f06886806bc55\n"
     write_files(tmp_path, {"hf/stored_tokens": "a", "hf/hub/CACHEDIR.TAG": tag, "data/token": "a"})
-    assert not decide_file(tmp_path / "hf/stored_tokens", {}).is_sent
-    assert decide_file(tmp_path / "hf/stored_tokens", {}, is_named=True).is_sent
-    assert not decide_file(tmp_path / "data/token", {}).is_sent
-    assert decide_file(tmp_path / "hf/hub/CACHEDIR.TAG", {}) == Decision(True)
+    assert check_file(tmp_path / "hf/stored_tokens", {})
+    assert check_file(tmp_path / "data/token", {})
+    assert check_file(tmp_path / "hf/hub/CACHEDIR.TAG", {}) is None

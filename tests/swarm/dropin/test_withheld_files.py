@@ -8,7 +8,7 @@ from swarm.dropin import reasons
 from swarm.dropin.files.rules import build_layout
 from swarm.dropin.receiving.caches import find_cache
 from swarm.dropin.receiving.withheld import describe_refused, describe_unshared
-from swarm.privacy.files import decide_file
+from swarm.privacy.files import check_file
 from tests import invented_secrets
 
 
@@ -27,7 +27,7 @@ def test_stores_of_passwords_are_told_from_ordinary_files(tmp_path):
     files["fetch.sh"] = "curl -s -u maria:Xk29fjQp7Lr https://example.org"
     write_files(tmp_path, files)
 
-    assert {name for name in files if decide_file(tmp_path / name, {}).reason is None} == {*ordinary}
+    assert {name for name in files if check_file(tmp_path / name, {}) is None} == {*ordinary}
 
 
 @pytest.mark.parametrize("name", ["vault.kdbx", "id_rsa", "passwords.txt", ".password-store/mail.gpg", ".git/HEAD"])

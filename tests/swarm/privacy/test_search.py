@@ -39,7 +39,9 @@ HEADER = "-----BEGIN RSA " + "PRIVATE KEY-----\n"
         {"Authorization": "Basic YW5hOmh1bnRlcjI="},
         {"Cookie": f"theme=dark; sessionid={RANDOM}"},
         {"_secret_value": "hunter22"},
-        argparse.Namespace(batch=3, token="planted-token-7"),
+        argparse.Namespace(batch=3, token=RANDOM),
+        {"token": "0f8fad5b-d9cb-469f-a165-70867728950e"},
+        {"api_token": "planted-token-7"},
         functools.partial(print, api_key="planted7"),
     ],
 )
@@ -72,6 +74,9 @@ def test_a_token_is_found_anywhere_in_a_large_pickle():
         "git clone ssh://git@example.org/app; Bearer authentication and Bearer securities.",
         json.dumps([{"key": RANDOM, "token": "internationalisation", "pass": "failed", "sort_key": "timestamp"}]),
         json.dumps({"pad_token": "<|endoftext|>", "unk_token": "[UNKNOWN_WORD]", "nextPageToken": RANDOM}),
+        json.dumps([{"token": "COVID-19-related"}, {"token": "state-of-the-art"}, {"eos_token": "<|end_of_turn_1|>"}]),
+        json.dumps(dict.fromkeys(["cache_key", "session_id", "signature", "NextContinuationToken"], RANDOM)),
+        'private_key: "PrivateKey"\nACCESS_KEY = "AWS_ACCESS_KEY_ID"\nprivateKey="server.pem"',
         ">sp|P1\nMAKIAGGLLVAAVLLAASLTTQASIAELKKAVEDGKLTAEQ\nASIALLGGVAAGLLAAQTTEELKRQ",
         "a risk-assessment-framework-for-2024-and-beyond, task-specific-models-of-the-year-2020",
     ],
@@ -96,9 +101,9 @@ def test_a_list_of_names_has_no_secret():
         ("SESSION", "baseline_b"),
     ],
 )
-def test_a_doubtful_variable_only_gets_a_warning(monkeypatch, name, value):
+def test_the_plain_value_of_an_ambiguous_variable_is_no_secret(monkeypatch, name, value):
     monkeypatch.setenv(name, value)
-    assert SecretCheck(()).check(pickle.dumps({value: 1}), "a row") == [f"the value of {name}"]
+    assert not SecretCheck(()).has_secret(pickle.dumps({value: 1}))
 
 
 @pytest.mark.parametrize(
@@ -117,7 +122,19 @@ def test_the_value_of_a_secret_variable_is_refused_unless_it_is_named(monkeypatc
     monkeypatch.setenv(name, value)
     with pytest.raises(ConfigurationError, match=f"secret variable {name}"):
         SecretCheck(()).check(pickle.dumps([value]), "a row")
-    assert SecretCheck([name]).check(pickle.dumps([value]), "a row") == []
+    assert not SecretCheck([name]).has_secret(pickle.dumps([value]))
+
+
+@pytest.mark.parametrize("value", ["sk-proj-" + RANDOM, "hunter2"])
+def test_a_setting_with_a_secret_is_refused_unless_its_variable_is_named(monkeypatch, value):
+    settings = pickle.dumps({"scale": 2, "api_key": value})
+    with pytest.raises(ConfigurationError, match=r"the global SETTINGS has .*, so it was not sent") as error:
+        SecretCheck(()).check(settings, "the global SETTINGS")
+    assert "--env NAME" in error.value.hint
+
+    monkeypatch.setenv("SERVICE", value)
+    assert not SecretCheck(["SERVICE"]).has_secret(settings)
+    assert SecretCheck(["SERVICE"]).has_secret(pickle.dumps({"api_key": value, "password": "correcthorse"}))
 
 
 def test_a_key_of_the_swarm_is_refused():
@@ -125,8 +142,8 @@ def test_a_key_of_the_swarm_is_refused():
         SecretCheck(()).check(pickle.dumps(["srq_" + (RANDOM * 3)[:43]]), "a row")
 
 
-def test_a_quoted_header_gets_a_warning_and_a_key_is_refused():
-    assert SecretCheck(()).check(pickle.dumps(f"Help!\n{HEADER}MIIEexample...\n"), "a post")
+def test_a_quoted_header_is_sent_and_a_key_is_refused():
+    assert not SecretCheck(()).has_secret(pickle.dumps(f"Help!\n{HEADER}MIIEexample...\n"))
     for body in (
         RANDOM * 2,
         "Comment: Ana <ana@lab.example>\n" * 20 + RANDOM * 2,

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.content.environment import Kind, stamp_variable
+from swarm.errors import ConfigurationError
 from swarm.privacy.known import list_secrets, list_settings
 from swarm.privacy.pickles import SecretCheck
 from swarm.privacy.variables import Variables, list_words
@@ -81,19 +82,20 @@ def test_a_copy_stays_and_the_programs_own_value_goes(load):
     assert load(PRIVATE, others=others).sent.keys() == {"RUN"}
 
 
-def test_a_variable_goes_if_the_caller_or_the_code_names_it(load):
-    variables = load(PRIVATE | {"API_TOKEN": "planted-token-value"}, named=["ALERTS"])
-    assert variables.add_words(list_words("class Settings: db_pw: str; api_token: str; pins: int")) == {
-        "DB_PW": "hunter2"
-    }
-    assert variables.sent.keys() == {"ALERTS", "DB_PW"}
+def test_a_secret_goes_only_if_the_caller_names_it_and_another_value_if_the_code_does(load):
+    values = PRIVATE | {"API_TOKEN": "planted-token-value", "GREETING": "Hello, world!"}
+    variables = load(values, named=["STORAGE"], others={"HUB": "hf_" + "q8Zr2LmX0vT5nB7kD3wY9cF1hJ6sA4eG2pUo"})
+    words = list_words("class Settings: db_pw: str; api_token: str; openai: str; hub: str; greeting: str")
+    assert variables.add_words(words) == {"GREETING": "Hello, world!"}
+    assert variables.sent.keys() == {"STORAGE", "GREETING"}
 
 
-def test_a_short_secret_is_named_as_a_field_of_a_settings_object(load):
+def test_a_short_secret_is_refused_as_a_field_of_a_settings_object(load):
     load({"DOOR_PIN": "48151623", "BATCH": "64"})
     settings = pickle.dumps(SimpleNamespace(door_pin=48151623, batch=64))
-    assert SecretCheck(()).check(settings, "settings") == ["the value of DOOR_PIN in .env"]
-    assert SecretCheck(()).check(pickle.dumps({"door_pin": None, "size": 48151623}), "other") == []
+    with pytest.raises(ConfigurationError, match=r"the value of DOOR_PIN in \.env"):
+        SecretCheck(()).check(settings, "settings")
+    assert not SecretCheck(()).has_secret(pickle.dumps({"door_pin": None, "size": 48151623}))
 
 
 def test_a_token_that_is_never_sent_voids_only_a_call_that_needs_it(load):

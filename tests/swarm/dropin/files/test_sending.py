@@ -32,9 +32,8 @@ class Root:
         layout = build_layout(check_paths([path, *others]))
         listing = Listing(layout, layout.shared)
         snapshot = Snapshot(layout.shared, listing.stamps, lambda *_: None)
-        withheld = [*listing.withheld, *(one for one, decision in snapshot.decisions.items() if not decision.is_sent)]
+        withheld = [*listing.withheld, *snapshot.withheld]
         self.withheld = {os.path.relpath(one, path) for one in withheld}
-        self.doubtful = {os.path.relpath(one, path) for one in snapshot.decisions} - self.withheld
         snapshot.upload(self, "job", lambda *_: None)
         return self.received
 
@@ -70,7 +69,7 @@ def test_private_files_stay_and_are_named(data):
     }
 
 
-def test_keys_and_logins_stay_and_a_secret_in_another_file_is_named(data, monkeypatch):
+def test_keys_logins_and_files_with_a_secret_stay(data, monkeypatch):
     key = "srq_" + "SECRET" * 7 + "1"
     own = {"swarm/profile.json": f'{{"key": "{key}"}}', "root/swarm.key": "", "root/wallet.json": "SECRET"}
     own["large.log"] = " " * 2_000_000 + key
@@ -78,19 +77,20 @@ def test_keys_and_logins_stay_and_a_secret_in_another_file_is_named(data, monkey
     write_files(data, own | logins | {"run.ipynb": "out: planted-token-7", "rows.csv": "timestamp,1"})
     root = Root()
     assert b"SECRET" not in root.share(data)
-    assert (root.withheld, root.doubtful) == ({"swarm/profile.json", "root", "large.log", *logins}, set())
+    assert root.withheld == {"swarm/profile.json", "root", "large.log", *logins}
     monkeypatch.setenv("API_TOKEN", "planted-token-7")
     monkeypatch.setenv("SORT_KEY", "timestamp")
+    assert b"planted" not in Root().share(data)
     root.share(data)
-    assert root.doubtful == {"run.ipynb"}
+    assert root.withheld == {"swarm/profile.json", "root", "large.log", "run.ipynb", *logins}
 
 
-def test_a_file_that_is_named_by_itself_is_sent_with_a_warning(data):
+def test_a_file_that_is_named_by_itself_is_sent(data):
     write_files(data, {"water.key": "WATER", "token.json": "WORDS", "other.key": "SECRET", ".Renviron": ""})
     root = Root()
     sent = root.share(data, data / "water.key", data / "token.json", data / ".Renviron")
     assert (sent.count(b"WATER"), sent.count(b"WORDS"), sent.count(b"SECRET")) == (1, 1, 0)
-    assert (root.withheld, root.doubtful) == ({"other.key"}, {"water.key", "token.json", ".Renviron"})
+    assert root.withheld == {"other.key"}
 
 
 @pytest.mark.slow
