@@ -313,6 +313,23 @@ def test_a_failed_build_does_not_reveal_the_hash_of_the_owners_package(lab):
     assert digest[:16] not in repr(client.result(client.task(future.id)))
 
 
+def test_a_command_line_with_a_secret_is_not_sent(lab, tmp_path):
+    job = """
+        import sys, swarm
+        def f():
+            return len(sys.argv[1])
+        if __name__ == "__main__":
+            with swarm.Pool() as pool:
+                print(pool.submit(f).result())
+    """
+    write_files(tmp_path, {"job.py": textwrap.dedent(job)})
+
+    done = lab.run_program(tmp_path / "job.py", "postgresql://app:argument7planted@db.example/app")
+
+    assert "read the command line, which has a URL with a password" in done.stderr
+    assert not is_stored("argument7planted", lab.worker.data)
+
+
 @pytest.mark.git
 def test_planted_secrets_stay_out_of_a_bundle_and_put_refuses_them(lab, tmp_path):
     planted = "planted" * 8
