@@ -59,8 +59,11 @@ _ASSIGNMENT: Final = compile_lazily(
 _TEXT: Final = compile_lazily(rb"[!-~]{6}")
 #: Without quotes, such a value is probably code.
 _IDENTIFIER: Final = compile_lazily(rb"[A-Za-z_.]+|[A-Za-z\d]{0,12}([_.][A-Za-z\d]{0,12})+")
-#: These are secret in a URL's query or in a cookie. Elsewhere, they are the columns of ordinary data.
-_PARAMETER_NAME: Final = compile_lazily(r"(?i)key|(.*[_-])?(session(_id)?|sid|sig|signature)")
+#: Ordinary data has digests and UUIDs under these names. In a URL's query or a cookie, even those are secret.
+_COLUMN_NAME: Final = compile_lazily(
+    r"(?i)(.*[_-])?(session_id|sig|signature)|(cache|foreign|idempotency|object|partition|primary|row|s3|sort)[_-]key"
+)
+_HEXADECIMAL: Final = compile_lazily(r"(?i)(?<![a-z\d])[\da-f]+(?![a-z\d])")
 _TOKEN_VALUE: Final = compile_lazily(r"(?a)[\w+/.:=|~%-]+")
 #: The name of a key's type or file, as in ``private_key: "PrivateKey"``.
 _KEY_LABEL: Final = compile_lazily(r"[\w.]+Key|[\w-]+\.(json|key|pem|txt)")
@@ -145,8 +148,10 @@ def _is_secret_value(name: str, value: str, *, is_parameter: bool) -> bool:
         return re.fullmatch(r"(?i)(basic|token) [\w+/.=-]{8,}", value) is not None or is_random(value)
     if name.lower().endswith("key") and _KEY_LABEL.fullmatch(value):
         return False
-    if _PARAMETER_NAME.fullmatch(name):
+    if name.lower() == "key":
         return is_parameter and is_random(value)
+    if _COLUMN_NAME.fullmatch(name) and not is_parameter and not is_random(_HEXADECIMAL.sub("", value)):
+        return False
     if name.lower().endswith("token") and not _fits_token(name, value):
         return False
     is_passphrase = re.fullmatch("[a-z ]+", value) and name.lower().startswith("pass") and "pass" not in value
@@ -158,7 +163,7 @@ def _is_secret_value(name: str, value: str, *, is_parameter: bool) -> bool:
 def _fits_token(name: str, value: str) -> bool:
     """Return False for a token of a text, or a tokenizer's special one."""
     if _TOKEN_VALUE.fullmatch(value) is None:
-        return False
+        return is_random(value)
     return name.lower() != "token" or is_random(value.replace("-", ""))
 
 

@@ -23,8 +23,7 @@ _SHORT_PASSWORD_NAME: Final = compile_lazily(r"(?i)(?<![a-z])(pass|pwd?)$")
 _TOKEN_NAME: Final = compile_lazily(r"(?i)token$")
 #: These names look sensitive, but their values seldom are.
 _PUBLIC_NAME: Final = compile_lazily(
-    r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(change|continuation|next|page|request)_?token$"
-    r"|(cache|foreign|idempotency|object|partition|primary|row|s3|sort)[_-]key$(?-i:(?<!KEY))"
+    r"(?i)^key$|pub(lic)?[_-]?key|[a-z](?<!api)key$|(change|continuation|next|page)_?token$"
 )
 #: Even a number or a word may be a secret if its variable has such a name.
 _SUSPECT_NAME: Final = compile_lazily(
