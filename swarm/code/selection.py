@@ -186,7 +186,8 @@ def _advise(module: Path, reason: str) -> str:
     path = show_path(module)
     return (
         "To let the workers' owners read it, use:\n"
-        f"  swarm python --read {shell.quote(path)}, or Pool(include=[{path!r}])"
+        f"  with swarm.Pool: Pool(include=[{path!r}])\n"
+        f"  with other pools: swarm python --read {shell.quote(path)}"
     )
 
 

@@ -37,7 +37,7 @@ def describe_unshared(path: Path, layout: Layout) -> Obstacle:
     """Return the gap for a file below the paths of ``--read`` and ``--files``."""
     gap = reasons.WITHHELD_FILE.about(_show(path))
     if not _may_send(path) or _has_key(path):
-        return gap._replace(remedy=PRIVATE_REMEDY)
+        return gap._replace(remedy=f"{PRIVATE_REMEDY} If calls only list its directory, move it elsewhere.")
     return _add_options(gap, ["--read" if layout.is_read_only(str(path)) else "--files", show_path(path)])
 
 

@@ -186,7 +186,8 @@ def test_private_modules_are_sent_only_if_they_are_named(project):
     assert (
         "The code imports app/signing.py, which is not sent, because it looks like a key.\n"
         "To let the workers' owners read it, use:\n"
-        "  swarm python --read app/signing.py, or Pool(include=['app/signing.py'])"
+        "  with swarm.Pool: Pool(include=['app/signing.py'])\n"
+        "  with other pools: swarm python --read app/signing.py"
     ) in bundle.warnings
     bundle = collect(project, {}, *private)
     assert list_paths(bundle) == sorted(files | private)
