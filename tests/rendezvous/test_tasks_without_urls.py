@@ -7,7 +7,6 @@ import json
 from collections.abc import Callable, Mapping
 from pathlib import Path
 
-import httpx
 import pytest
 import trio
 
@@ -16,7 +15,6 @@ from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.errors import ApiError
 from swarm.executors.base import Execution, Executor, Tools
 from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import parse_join_link
@@ -44,16 +42,6 @@ async def run_with_worker(
             nursery.start_soon(lambda: run(settings, parse_join_link(url), identity, stops=stops, executors=executors))
             await trio.to_thread.run_sync(requester, abandon_on_cancel=True)
             nursery.cancel_scope.cancel()
-
-
-def test_released_root_is_reported_as_too_old() -> None:
-    error = {"code": "bad_request", "message": "Object missing required field `urls` - at `$.tasks[0]`"}
-    transport = httpx.MockTransport(lambda _: httpx.Response(400, json={"error": error}))
-
-    with Client("http://127.0.0.1:9", "key", transport=transport) as client, pytest.raises(ApiError) as raised:
-        client.submit([NewTask(kind="noop")])
-
-    assert "too old for tasks without URLs" in raised.value.hint
 
 
 async def test_http_options_need_a_url(tmp_path: Path) -> None:

@@ -9,9 +9,9 @@ from rendezvous.ledger.tasks.repaired_results import RepairedResultReader
 #: The methods that ``RunReader`` adds to ``RepairedResultReader``.
 _NAMES: Final = """
     _crawls_of _explain_unseen _find _find_link _find_task _name _repairs_of _skip_details _skip_examples _warnings_of
-    active_warnings address checked_to crawl_before crawl_settings done_after done_pages explain_url field_runs fields
+    active_warnings crawl_before crawl_settings done_after done_pages explain_url field_runs fields
     fields_before find_baseline find_failed_page find_field_baseline find_finished_job find_holders find_intact_run
-    find_job_number find_last_repairable_run last_checked_event last_done last_job_number lasting_warnings
+    find_job_number find_last_repairable_run last_checked_event last_done last_job_number
     list_completed_tasks list_finished_results list_finished_runs list_repairs list_running_jobs pages_before
     read_bodies sample_tasks select_list_pages tasks_by_number
 """

@@ -92,7 +92,8 @@ async def test_each_task_gets_its_own_request_which_stays_private(tmp_path: Path
     async with running_api(tmp_path) as api:
         carol, alice = await api.requester("carol"), await api.worker("alice")
         tasks = [task("a", headers={"X-Key": "s3cret-1"}), task("a", headers={"X-Key": "s3cret-2"}), task("b")]
-        submitted = (await carol.post("/v1/tasks", {"tasks": tasks, "request": {"headers": {"X-Key": "shared"}}})).data
+        submission = {"tasks": tasks, "request": {"headers": {"X-Key": "shared"}}, "trust_all_workers": True}
+        submitted = (await carol.post("/v1/tasks", submission)).data
         assert [item["status"] for item in submitted["tasks"]] == ["created"] * 3
         assert b"s3cret" not in (await api.operator.get("/v1/queue/export")).body
         assert "s3cret" not in json.dumps((await api.operator.get("/v1/tasks")).data)
