@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import re
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
@@ -28,17 +27,19 @@ def hide_arguments(pattern: re.Pattern[bytes]) -> None:
                 ctypes.memset(address + match.start(), ord("*"), len(match[0]))
 
 
-def _locate_arguments() -> Iterator[tuple[int, int]]:
-    """Yield the address and size of each part of the memory that ``ps`` reads."""
+def _locate_arguments() -> list[tuple[int, int]]:
+    """Return the address and size of each part of the memory that ``ps`` reads."""
     import ctypes
 
+    parts: list[tuple[int, int]] = []
     if sys.platform == "linux":
         fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
         bounds = [int(field) for field in fields[_ARGUMENT_FIELDS]]
         if len(bounds) == 2 and all(bounds):  # emulators report zeros
-            yield bounds[0], bounds[1] - bounds[0]
+            parts.append((bounds[0], bounds[1] - bounds[0]))
     elif sys.platform == "darwin":
         get_arguments = ctypes.CDLL(None)._NSGetArgv
         get_arguments.restype = ctypes.POINTER(ctypes.POINTER(ctypes.c_void_p))
-        for address in get_arguments()[0][: len(sys.orig_argv)]:
-            yield address, len(ctypes.string_at(address))
+        addresses = get_arguments()[0][: len(sys.orig_argv)]
+        parts += [(address, len(ctypes.string_at(address))) for address in addresses]
+    return parts
