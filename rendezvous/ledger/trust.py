@@ -34,6 +34,7 @@ _REDEEM: Final = Sql("""
 _LIST: Final = Sql("SELECT digest, expires_at, address FROM trusted_invites")
 _DELETE_INVITE: Final = Sql("DELETE FROM trusted_invites WHERE digest = :digest")
 _DELETE_WORKER: Final = Sql("DELETE FROM trusted_invites WHERE address = :address")
+_WAS_REVOKED: Final = Sql("SELECT n FROM acts WHERE act IN ('revoked trust', 'revoked') AND subject = :address LIMIT 1")
 _HOLDERS: Final = Sql("SELECT DISTINCT worker FROM tasks WHERE status = 'active'")
 
 
@@ -86,7 +87,9 @@ def redeem_trusted_invite(tx: Transaction, digest: bytes, address: Address) -> b
 
 
 def trust_local_worker(tx: Transaction, address: Address) -> None:
-    """Make a worker of the root's own user trusted, until the operator revokes that like any invite."""
+    """Make a worker of the root's own user trusted, unless the operator has ever revoked its trust."""
+    if tx.db.rows(_WAS_REVOKED, address=address):
+        return
     digest = hashlib.sha256(f"local worker {address}".encode()).digest()
     if tx.db.run(_INSERT_USED, digest=digest, now=tx.now, address=address):
         log_action(tx, who=address, action="became trusted", subject=address, why="it runs as the root's user")
