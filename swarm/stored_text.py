@@ -23,6 +23,7 @@ TRACEBACK_SEPARATOR: Final = "; traceback: "
 FRAME_SEPARATOR: Final = " > "
 
 _RETURNED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
+_PRIVATE_ADDRESS: Final = re.compile(r" is (?:(?:\S+, )?a [\w -]+ address|a name in a private network)")
 _TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 _ANY_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
@@ -42,6 +43,11 @@ def read_any_status(detail: str) -> int | None:
 def is_unresolved_host(detail: str) -> bool:
     """Return whether an address was refused because the worker could not resolve its host."""
     return "--allow-unresolved" in detail
+
+
+def names_private_address(detail: str) -> bool:
+    """Return whether a login failed because its host is on this machine or in a private network."""
+    return _PRIVATE_ADDRESS.search(detail) is not None
 
 
 def names_proxy(detail: str) -> bool:

@@ -131,3 +131,18 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
         output, errors = capsys.readouterr()
         assert output.count("8.00") == club.size - len(club.cached)
         assert verdict in errors
+
+
+def test_login_at_a_private_address_names_the_option(scene: Scene, capsys, monkeypatch):
+    root = scene.root("--p2p", "off", "--host-rate", "0")
+    scene.worker(root, *LOCAL, name="alice", link=root.url)
+    for name, value in {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}.items():
+        monkeypatch.setenv(name, value)
+    monkeypatch.setenv("XDG_STATE_HOME", str(scene.directory))
+    with open_site(Shop().routes) as site:
+        login = ("--login", f"{site.url}/login", "--login-field", "user=ada", "--login-field", "pw=x")
+        assert run_command(cli, ("crawl", f"{site.url}/order/1", *login), program="swarm") == 1
+
+    errors = " ".join(capsys.readouterr().err.split())
+    assert "cannot log in" in errors
+    assert "start the root and workers with --allow-private" in errors

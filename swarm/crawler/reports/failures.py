@@ -8,7 +8,7 @@ from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
-from swarm.content.login import LOGIN_REQUIRED
+from swarm.content.login import LOGIN_FAILED, LOGIN_REQUIRED
 from swarm.crawler.links.patterns import sibling_pattern
 from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.siblings import SiblingIndex, has_number
@@ -17,7 +17,7 @@ from swarm.jobs.remedies import Remedy, RemedyStep, build_remedy, format_remedy
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
-from swarm.stored_text import is_unresolved_host, read_returned_status
+from swarm.stored_text import is_unresolved_host, names_private_address, read_returned_status
 from swarm.wire import JobView
 
 #: Remedies for the failure reasons that need an explanation.
@@ -93,6 +93,8 @@ class PageFailure(NamedTuple):
         """The template of the remedy, or an empty string."""
         if self.reason == Reason.ADDRESS_REFUSED and self.is_unresolved:
             return "if the name is right and the proxy is safe, use `--allow-unresolved on`"
+        if self.reason == LOGIN_FAILED and names_private_address(self.detail):
+            return ADVICE[Reason.ADDRESS_REFUSED]
         if self.status == HTTPStatus.NOT_ACCEPTABLE:
             return "name a content type that the site serves, such as `--header Accept:text/html`"
         return ADVICE.get(Reason.FORBIDDEN if self.needs_login else self.reason, "")
