@@ -282,7 +282,7 @@ class RootSettings:
     )
     ipfs: str | None = setting(
         "multiaddr of a Kubo RPC API that stores results instead of the data directory; results are public unless Kubo "
-        "is closed, as with ipfs daemon --offline",
+        "is closed (see docs/storage.md)",
         default=None,
         parse=text,
         metavar="MULTIADDR",

@@ -176,7 +176,8 @@ class ApiError(SwarmError):
         retry_after_s: float | None = None,
         details: dict[str, object] | None = None,
     ) -> None:
-        super().__init__(message)
+        hint = (details or {}).get("hint")
+        super().__init__(message, hint=hint if isinstance(hint, str) else None)
         self.code = code
         self.status = status
         self.retry_after_s = retry_after_s

@@ -308,7 +308,7 @@ class RefusalCode(enum.StrEnum):
     DEDUPE_TTL_TOO_SHORT = "dedupe_ttl_too_short"
     #: The requester's inputs and results have reached its storage limit, or an upload would exceed it. Delete jobs.
     STORAGE_LIMIT_EXCEEDED = "storage_limit_exceeded"
-    #: The job has credentials, and the operator trusts no worker. Add one with ``swarm-root invite --trusted``.
+    #: The job has credentials, and no worker is trusted. Start one with the link from ``swarm-root invite --trusted``.
     NO_TRUSTED_WORKER = "no_trusted_worker"
     #: The job has credentials or is trusted-only, and the root stores results in a Kubo that other peers can read.
     PUBLIC_STORE = "public_store"

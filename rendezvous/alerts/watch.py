@@ -58,6 +58,7 @@ STORE_UNAVAILABLE: Final = "ipfs_unavailable"
 LEDGER_UNAVAILABLE: Final = "ledger_unavailable"
 #: Raised by ``rendezvous.api.operator.trust``.
 PRIVATE_JOB_WAITS: Final = "private_job_waits"
+PRIVATE_RESULTS_EXPOSED: Final = "private_results_exposed"
 #: Raised by ``rendezvous.schedules.runner``.
 SCHEDULE_FAILED: Final = "schedule_failed"
 #: Raised by ``rendezvous.schedules.deliveries``.
@@ -87,6 +88,7 @@ CLUSTER_WIDE_ALERTS: Final = frozenset(
         UNSAFE_REPLICATION,
         FUNCTION_FAILS,
         PRIVATE_JOB_WAITS,
+        PRIVATE_RESULTS_EXPOSED,
         RefusalCode.WORKER_STALLED.value,
     }
     | {SCHEDULE_FAILED, DELIVERY_FAILED, DELIVERY_INCOMPLETE, RECOVERY_WAITS, RECOVERY_EXCESS, RECOVERY_UNKNOWN}

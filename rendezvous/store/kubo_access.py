@@ -1,20 +1,22 @@
 """The detection of a Kubo node that shares its blocks with other machines.
 
-Kubo gives any block to any connected peer, and announces its blocks in the DHT. A node is therefore closed only if it
-is offline, or if it neither accepts nor seeks connections beyond loopback. A pre-shared key does not close a node,
-because untrusted workers have that key too.
+Kubo gives any block to any connected peer, and announces its blocks in the DHT. A node is therefore closed only if both
+are turned off, or if it neither accepts nor seeks connections beyond loopback. Its configuration must say so, because
+blocks outlast an option such as ``--offline``. The running daemon must agree, because it may predate the configuration.
+A pre-shared key does not close a node, because untrusted workers have that key too.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 import structlog
 
-from rendezvous.policy.privacy import StoreAccess
+from rendezvous.policy.privacy import STORE_HINT, StoreAccess
 from rendezvous.store.kubo_client import KuboClient, KuboError
 from swarm.errors import IpfsUnreachable, StoreFull
 
@@ -24,6 +26,8 @@ CHECK_INTERVAL_S: Final = 2.0
 _LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
 #: Every node lists this listener, which only accepts connections through relays that the node has dialled.
 _RELAYED: Final = "/p2p-circuit"
+#: The libp2p protocols that serve blocks.
+_BLOCK_PROTOCOLS: Final = ("/ipfs/bitswap", "/http/")
 _ONLINE: Final = {"offline": "false"}
 
 
@@ -35,19 +39,35 @@ class _Routing(_Model):
     type: str | None = None
 
 
-class _Mdns(_Model):
-    enabled: bool = True
+class _Switch(_Model):
+    enabled: bool | None = True
 
 
 class _Discovery(_Model):
-    mdns: _Mdns = msgspec.field(name="MDNS", default_factory=_Mdns)
+    mdns: _Switch = msgspec.field(name="MDNS", default_factory=_Switch)
 
 
 class _Peering(_Model):
     peers: list[object] | None = None
 
 
+class _Addresses(_Model):
+    swarm: list[str] | None = None
+
+
+class _Bitswap(_Model):
+    is_enabled: bool | None = msgspec.field(name="Libp2pEnabled", default=True)
+
+
+class _Experimental(_Model):
+    has_gateway: bool = msgspec.field(name="GatewayOverLibp2p", default=False)
+
+
 class _Configuration(_Model):
+    addresses: _Addresses = msgspec.field(default_factory=_Addresses)
+    bitswap: _Bitswap = msgspec.field(default_factory=_Bitswap)
+    provide: _Switch = msgspec.field(default_factory=_Switch)
+    experimental: _Experimental = msgspec.field(default_factory=_Experimental)
     bootstrap: list[str] | None = None
     routing: _Routing = msgspec.field(default_factory=_Routing)
     discovery: _Discovery = msgspec.field(default_factory=_Discovery)
@@ -56,6 +76,15 @@ class _Configuration(_Model):
     @property
     def seeks_peers(self) -> bool:
         return bool(self.routing.type != "none" or self.bootstrap or self.discovery.mdns.enabled or self.peering.peers)
+
+    @property
+    def shares_blocks(self) -> bool:
+        is_off = self.bitswap.is_enabled is False and self.provide.enabled is False  # null selects the default
+        return self.experimental.has_gateway or not is_off
+
+
+class _Identity(_Model):
+    protocols: list[str] | None = None
 
 
 class _Listeners(_Model):
@@ -80,7 +109,7 @@ async def check_access(client: KuboClient, access: StoreAccess) -> None:
         log.warning(
             "results_are_public",
             reason="Kubo may share its blocks with other IPFS peers, so private jobs are refused",
-            hint="to keep all results private, restart Kubo with: ipfs daemon --offline",
+            hint=STORE_HINT,
         )
     elif access.is_public and not is_public:
         log.info("results_are_private")
@@ -96,13 +125,28 @@ async def watch_access(client: KuboClient, access: StoreAccess) -> None:
 
 
 async def _is_open(client: KuboClient) -> bool:
+    configuration = msgspec.convert(await client.call("config/show"), _Configuration)
+    is_isolated = not configuration.seeks_peers and _are_local(configuration.addresses.swarm or ())
+    if configuration.shares_blocks and not is_isolated:
+        return True
     match await client.call("diag/sys"):
         case {"net": {"online": False}}:
             return False
+    if not configuration.shares_blocks and not await _serves_blocks(client):
+        return False
+    return not is_isolated or await _reaches_other_machines(client)
+
+
+async def _serves_blocks(client: KuboClient) -> bool:
+    protocols = msgspec.convert(await client.call("id", _ONLINE), _Identity).protocols
+    return any(protocol.startswith(_BLOCK_PROTOCOLS) for protocol in protocols or ())
+
+
+async def _reaches_other_machines(client: KuboClient) -> bool:
     listeners = msgspec.convert(await client.call("swarm/addrs/listen", _ONLINE), _Listeners).strings
-    if not all(address == _RELAYED or address.startswith(_LOOPBACK) for address in listeners):
-        return True
-    if msgspec.convert(await client.call("config/show"), _Configuration).seeks_peers:
-        return True
     peers = msgspec.convert(await client.call("swarm/peers", _ONLINE), _Peers).peers
-    return not all(peer.addr.startswith(_LOOPBACK) for peer in peers or ())
+    return not (_are_local(listeners) and _are_local(peer.addr for peer in peers or ()))
+
+
+def _are_local(addresses: Iterable[str]) -> bool:
+    return all(address == _RELAYED or address.startswith(_LOOPBACK) for address in addresses)

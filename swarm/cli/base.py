@@ -118,6 +118,8 @@ def run(command: click.Command, arguments: Sequence[str] | None = None, *, progr
 
     def explain(error: SwarmError) -> tuple[str | None, int]:
         hint = error.hint or _default_hint(error)
+        if isinstance(error, ApiError) and error.code == RefusalCode.NO_TRUSTED_WORKER:
+            hint = "if the credential protects nothing, add --trust-all-workers to give it to any worker"
         if isinstance(error, ApiUnreachable) and program == "swarm" and uses_saved_login(os.environ):
             hint = f"{hint or ''}\nto use the local swarm instead of this root, run: swarm logout"
         return hint, _exit_code(error)

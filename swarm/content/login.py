@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from swarm.content.credentials import find_session_credential
 from swarm.content.manifest import ResponseHead
 from swarm.formatting.patterns import compile_lazily
 from swarm.urls.canonical import BASIC_AUTHENTICATION
@@ -59,7 +60,6 @@ _TAG: Final = compile_lazily(r"<[^<>]*>")
 SHOWS_LOGIN_FORM: Final = "shows a login form"
 #: Suffix of the request digest in a task's spec if the request has no credentials. It outlives the request's secrets.
 ANONYMOUS: Final = "-anonymous"
-_HARMLESS_HEADER: Final = compile_lazily(r"accept.*|referer|from|cache-control|dnt", re.IGNORECASE)
 _BASIC_CHALLENGE: Final = compile_lazily(r"^www-authenticate:.*\bbasic\b", re.IGNORECASE | re.MULTILINE)
 _PERMANENT_REDIRECT: Final = compile_lazily(r"\S+ 30[18]\b")
 
@@ -111,9 +111,7 @@ def _extract_text(markup: str) -> str:
 
 def has_credentials(request: RequestOptions | None) -> bool:
     """Check whether a job's requests carry cookies, a login, or a header that may authenticate them."""
-    if request is None:
-        return False
-    return bool(request.cookies or request.login) or (not all(map(_HARMLESS_HEADER.fullmatch, request.headers)))
+    return request is not None and find_session_credential(request) is not None
 
 
 def suggest_authorization(status: int, head: str) -> str:

@@ -60,6 +60,8 @@ class AccountView(Response, frozen=True):
     #: The size of the caller's inputs and results, and the limit on it. Both are absent if there is no limit.
     stored_bytes: int | None = None
     storage_limit_bytes: int | None = None
+    #: The root stores results in a Kubo node that shares them with any IPFS peer.
+    are_results_public: bool = False
 
 
 class JobCost(Response, frozen=True, kw_only=True):

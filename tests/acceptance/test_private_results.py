@@ -11,7 +11,7 @@ import pytest
 from harness.free_port import free_port
 from harness.network.netns import Namespace, two_machines
 from harness.preloaded import run
-from harness.scene import Root, Scene, noop, until
+from harness.scene import PROJECT, Root, Scene, command, noop, until
 from harness.services.kubo import Kubo, running_kubo
 from swarm.content.manifest import decode_manifest
 
@@ -26,6 +26,7 @@ SIZES = (100, 20_000, 1_500_000)
 def run_open_kubo(scene: Scene, name: str, machine: Namespace) -> Iterator[Kubo]:
     configuration = {
         "Addresses.Swarm": '["/ip4/0.0.0.0/tcp/4001"]',
+        "HTTPRetrieval.Enabled": "true",  # Kubo's default
         "Addresses.API": f'"/ip4/127.0.0.1/tcp/{free_port()}"',
     }
     with (
@@ -57,10 +58,12 @@ def can_read(machine: Namespace, kubo: Kubo, cid: str, *, timeout: str) -> bool:
 
 
 def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
+    run("swarm", "--version")  # the fork server outlives this test, so it must not start in a namespace
     here, address, there, other_address = scene.closing.enter_context(two_machines())
     outsider = scene.closing.enter_context(run_open_kubo(scene, "outsider", there))
     kubo = scene.closing.enter_context(run_open_kubo(scene, "kubo", here))  # the test stays on this machine
-    kubo.command("swarm", "connect", next(one for one in _list_addresses(there, outsider) if other_address in one))
+    outsider_address = next(one for one in _list_addresses(there, outsider) if other_address in one)
+    kubo.command("swarm", "connect", outsider_address)
     root = scene.root("--host-rate", "0", "--ipfs", kubo.multiaddr, netns=here)
     link = run("swarm-root", "invite", "--trusted", "--data", str(root.data)).stdout.strip()
     options = ("--serve-to", "any", "--listen", f"/ip4/{address}/tcp/0", "--mdns", "off")
@@ -70,10 +73,17 @@ def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
     for cid in run_job(root, extra_bytes=0):  # only the root's Kubo has a connection to the outsider so far
         assert can_read(there, outsider, cid, timeout="20s")
     refused = root.api.call("POST", "/v1/tasks", {"tasks": [noop()], "request": LOGIN})
-    assert json.loads(refused.raw)["error"]["message"].endswith("ipfs daemon --offline")
+    for line in json.loads(refused.raw)["error"]["message"].rpartition(": ")[2].split(" && "):
+        assert line in (PROJECT / "deploy/close-kubo.sh").read_text()
+        kubo.command(*line.split()[1:])
+    requester = run("swarm-root", "keys", "add", "requester", "rita", "--data", str(root.data)).stdout.strip()
+    for key in (root.operator_key, requester):
+        status = here.run("env", f"SWARM_URL={root.url}", f"SWARM_KEY={key}", *command("swarm"), "status")
+        assert "public: the root's Kubo" in status
 
     kubo.stop()
-    kubo.start("--offline")
+    kubo.start()
+    kubo.command("swarm", "connect", outsider_address)
     until(lambda: root.process.events("results_are_private"), "the root to notice that Kubo is closed")
     (opened,) = until(lambda: worker.process.events("peer_opened"), "alice's peer to open")
     with there.entered():
@@ -88,6 +98,13 @@ def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
     with there.entered():
         until(lambda: any(_find_providers(outsider, cid) for cid in ordinary), "alice to advertise a result")
         assert not any(_find_providers(outsider, cid) for cid in private)
+
+    def list_alerts() -> list[str]:
+        return [alert["code"] for alert in root.api.call("GET", "/v1/status").ok().get("alerts", ())]
+
+    assert "private_results_exposed" not in list_alerts()
+    kubo.command("config", "--json", "Bitswap.Libp2pEnabled", "true")
+    until(lambda: "private_results_exposed" in list_alerts(), "the alert that Kubo has been opened")
 
 
 def _list_addresses(machine: Namespace, kubo: Kubo) -> list[str]:

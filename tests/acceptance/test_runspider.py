@@ -245,3 +245,40 @@ def test_cancelling_the_job_stops_the_spider(root: Root, tmp_path: Path) -> None
         client.cancel_job(next(client.jobs()).id)
         assert "was cancelled" in finish(process, code=1)
         release.set()
+
+
+COOKIE_SPIDER = """
+import scrapy
+
+class Cookies(scrapy.Spider):
+    name = "cookies"
+
+    async def start(self):
+        yield scrapy.Request(f"{self.site}/first")
+
+    def parse(self, response):
+        yield response.follow("/second", self.log_in)
+
+    def log_in(self, response):
+        yield response.follow("/account", self.finish, cookies={"sid": "hunter2"})
+
+    def finish(self, response):
+        yield {"url": response.url}
+"""
+
+
+def test_only_a_spiders_own_cookie_needs_a_trusted_worker(scene: Scene, tmp_path: Path) -> None:
+    options = ("--p2p", "off", "--allow-private", "on")
+    root = scene.root(*options, "--host-rate", "0")
+    scene.worker(root, *options, name="volunteer")
+    (spider := tmp_path / "cookies.py").write_text(COOKIE_SPIDER)
+    page = reply(b"<p>tea</p>", headers={"Set-Cookie": "lang=en; Path=/", **HTML})
+    with open_site(dict.fromkeys(("/first", "/second", "/account"), page)) as site:
+        arguments = (str(spider), "-a", f"site={site.url}", "-L", "ERROR")
+        log = " ".join(finish(start(root, tmp_path, *arguments), code=1).split())
+        assert {request.headers.get("cookie") for request in site.requests} == {None, "lang=en"}
+        assert "the Cookie header counts as a credential" in log
+        assert "add --trust-all-workers" in log
+
+        finish(start(root, tmp_path, *arguments, "--trust-all-workers"))
+        assert "sid=hunter2" in site.requests[-1].headers["cookie"]

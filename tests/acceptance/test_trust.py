@@ -89,6 +89,7 @@ def test_credentials_are_refused_until_the_roots_user_starts_a_worker(scene: Sce
         result = run("swarm", *command, site.url, *COOKIE, env=env)
         assert result.returncode == 1
         assert "swarm-root invite --trusted" in " ".join(result.stderr.split())
+        assert "--trust-all-workers" in result.stderr
     shared = scene.swarm("submit", site.url, *COOKIE, "--trust-all-workers", "--detach").strip()
     root.api.wait_done(shared)
     assert list_assignees(root, shared) == [volunteer.address]
@@ -116,6 +117,7 @@ def test_own_worker_of_an_earlier_release_becomes_trusted_once(scene: Scene, adm
 
     operate(root, "trust", "revoke", worker.address)
     assert worker.process.stop() == 0
+    file.write_text(json.dumps(json.loads(file.read_text()) | {"is_trust_settled": False}))  # enrol again
     worker.start()
     until(lambda: (worker.listing() or {}).get("session"), "the worker to rejoin", guard=[worker.process])
     assert operate(root, "trust", "list") == ""

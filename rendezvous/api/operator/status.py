@@ -60,6 +60,8 @@ class StatusView(Response, frozen=True):
     counted: Stats
     #: Free space for results, on disk or within --max-disk. None if Kubo does not report it.
     store_free_bytes: int | None = None
+    #: The root stores results in a Kubo node that shares them with any IPFS peer.
+    are_results_public: bool = False
     peer: str | None = None
     peer_addrs: tuple[str, ...] = ()
     alerts: tuple[AlertView, ...] = ()
@@ -143,6 +145,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
         awaiting_funding=len(uncovered),
         counted=_sum_stats([worker.stats for worker in server.fleet.all()]),
         store_free_bytes=None if capacity is None else capacity.free_bytes,
+        are_results_public=server.ledger.store_access.is_public,
         peer=peer.id if peer else None,
         peer_addrs=peer.addrs if peer else (),
         components=server.components,

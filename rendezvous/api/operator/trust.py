@@ -1,12 +1,13 @@
-"""The detection of jobs that wait for a trusted worker, or for a closed store."""
+"""The detection of jobs that wait for a trusted worker, or for a closed store, and of exposed private results."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from rendezvous.alerts.watch import PRIVATE_JOB_WAITS
+from rendezvous.alerts.watch import PRIVATE_JOB_WAITS, PRIVATE_RESULTS_EXPOSED
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.policy.privacy import STORE_HINT, TRUST_HINT
 from swarm.errors import SwarmError
 from swarm.model import JobId, RefusalCode, Status
@@ -22,11 +23,17 @@ async def find_trust_stalls(server: ApiServer) -> tuple[Stall, ...]:
 
 
 async def update_trust_alerts(server: ApiServer) -> None:
-    """Keep an alert active for each private job that cannot run."""
+    """Keep an alert active for each private job that cannot run, and one for private results in an open store."""
     try:
         stalls = await _find_stalls(server)
+        is_exposed = server.ledger.store_access.is_public and await server.ledger.read(LedgerReader.has_private_results)
     except SwarmError:  # an outage raises its own alert
         return
+    if is_exposed:
+        message = "the root's Kubo is open, so any IPFS peer may read the results of earlier private jobs"
+        server.alerts.begin(PRIVATE_RESULTS_EXPOSED, message, hint=STORE_HINT)
+    else:
+        server.alerts.end(PRIVATE_RESULTS_EXPOSED)
     server.alerts.end_all_except(PRIVATE_JOB_WAITS, stalls)
     for job, stall in stalls.items():
         server.alerts.begin(PRIVATE_JOB_WAITS, stall.message, hint=stall.hint, subject=job)

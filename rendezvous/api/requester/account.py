@@ -28,4 +28,11 @@ async def account(server: ApiServer, call: Call) -> AccountView:
     if limit := await server.ledger.read(lambda reader: reader.find_storage_limit(caller.owner), brief=True):
         amounts |= {"stored_bytes": limit.used_bytes, "storage_limit_bytes": limit.limit_bytes}
     workers = None if ethereum is None else server.fleet.live_count()
-    return AccountView(owner=caller.owner, role=caller.role.value, ethereum=ethereum, workers=workers, **amounts)
+    return AccountView(
+        owner=caller.owner,
+        role=caller.role.value,
+        ethereum=ethereum,
+        workers=workers,
+        are_results_public=server.ledger.store_access.is_public,
+        **amounts,
+    )

@@ -26,7 +26,7 @@ from rendezvous.ledger.jobs.schedules import (
 )
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.privacy import check_private_job, has_secrets
+from rendezvous.ledger.tasks.privacy import check_privacy
 from rendezvous.policy.schedules import Timing, due_after
 from swarm.formatting.shell import quote
 from swarm.model import JobId, Refusal, RefusalCode, Role
@@ -238,22 +238,16 @@ async def _prepare_submission(
     marked = mark_request(submission, key=call.request.headers.get("Authorization", ""))
     if isinstance(marked, Refusal):
         return marked
-    refusal = await validate_submission(
+    op = await validate_submission(
         marked[0], owner=call.identity.owner, paid=server.publisher.is_paid, ledger=server.ledger
     )
-    if isinstance(refusal, Refusal):
-        return refusal
-    return await _check_privacy(server, submission) or (encode(marked[0]).decode(), marked[1])
-
-
-async def _check_privacy(server: ApiServer, submission: Submission) -> Refusal | None:
-    """Reject a private job now, instead of letting each of its runs fail or wait."""
-    store = server.ledger.store_access
-    if submission.trusted_only:
-        return check_private_job(store, needs_worker=False)
-    if has_secrets(submission.request) and not submission.trust_all_workers:
-        return check_private_job(store, needs_worker=not await server.ledger.read(LedgerReader.trusted_addresses))
-    return None
+    if isinstance(op, Refusal):
+        return op
+    # A private job is rejected now, instead of letting each of its runs fail or wait.
+    trusted = await server.ledger.read(LedgerReader.trusted_addresses)
+    op = msgspec.structs.replace(op, request=marked[1])
+    refusal = check_privacy(op, server.ledger.store_access, has_trusted_worker=lambda: bool(trusted))
+    return refusal or (encode(marked[0]).decode(), marked[1])
 
 
 async def _prepare_output(server: ApiServer, output: ScheduleOutput | None, *, owner: str) -> str | None:

@@ -104,6 +104,13 @@ class JobReader(LazyRunReader):
         view = row and self.job(job, owner)
         return bool(view and view.done and view.awaits_repair)
 
+    def has_private_results(self) -> bool:
+        sql = """
+            SELECT 1 FROM jobs WHERE is_trusted_only = 1
+            AND EXISTS (SELECT 1 FROM tasks WHERE tasks.job = jobs.n AND tasks.result IS NOT NULL) LIMIT 1
+        """
+        return self._database.row(sql) is not None
+
     def has_trusted_only_jobs(self) -> bool:
         return self._database.row("SELECT 1 FROM jobs WHERE is_trusted_only = 1 LIMIT 1") is not None
 

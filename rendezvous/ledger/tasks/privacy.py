@@ -2,28 +2,37 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import msgspec
 
 from rendezvous.ledger.models.ops import Submit
-from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.privacy import check_private_job, has_secrets
+from rendezvous.policy.privacy import StoreAccess, check_private_job
+from swarm.content.credentials import find_credential
 from swarm.model import Refusal
 from swarm.wire import RequestOptions
 
 
 def needs_trust(op: Submit) -> bool:
     """Check whether a submission brings credentials that the requester does not entrust to every worker."""
-    if op.trust_all_workers:
-        return False
-    requests = {op.request, *(task.request for task in op.tasks)}
-    return any(has_secrets(msgspec.json.decode(options, type=RequestOptions)) for _, options in filter(None, requests))
+    return _find_credential(op) is not None
 
 
-def check_privacy(tx: Transaction, op: Submit) -> Refusal | None:
+def check_privacy(op: Submit, store: StoreAccess, *, has_trusted_worker: Callable[[], bool]) -> Refusal | None:
     """Reject a submission that would make a job private, unless this swarm can keep it so."""
-    store = tx.settings.store_access
-    if not op.trusted_only and needs_trust(op):
-        return check_private_job(store, needs_worker=not (op.may_wait or tx.rule_cache.trusted))
+    if not op.trusted_only and (credential := _find_credential(op)):
+        is_served = op.may_wait or has_trusted_worker()
+        return check_private_job(store, unserved_credential=None if is_served else credential)
     if op.trusted_only or (not op.job_named and any(task.requires.trusted for task in op.tasks)):
-        return check_private_job(store, needs_worker=False)
+        return check_private_job(store)
+    return None
+
+
+def _find_credential(op: Submit) -> str | None:
+    if op.trust_all_workers:
+        return None
+    requests = dict.fromkeys((op.request, *(task.request for task in op.tasks)))
+    for _, options in filter(None, requests):
+        if credential := find_credential(msgspec.json.decode(options, type=RequestOptions)):
+            return credential
     return None

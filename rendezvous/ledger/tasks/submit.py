@@ -368,7 +368,9 @@ def _resolve_jobs(
         is_trusted_only = job is not None and bool(job.is_trusted_only)
         refusal = _check_job(op, job)
         if refusal is None and not is_trusted_only:
-            refusal = check_privacy(tx, op)
+            refusal = check_privacy(
+                op, tx.settings.store_access, has_trusted_worker=lambda: bool(tx.rule_cache.trusted)
+            )
         if refusal is not None:
             responses[index] = refusal
             continue

@@ -16,17 +16,20 @@ from swarm.cli.base import as_json, connect, print_notice
 from swarm.cli.output import format_time, print_json, print_json_lines
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.calls import ANY_SENDER, describe_senders, list_functions
+from swarm.errors import ApiError
 from swarm.eth.amounts import format_eth
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age, format_run_time
 from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
 from swarm.formatting.sizes import format_bytes
 from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
+from swarm.model import RefusalCode
 from swarm.process.command_line import Command
 from swarm.wire.components import Components
 
 MAX_FUNCTIONS: Final = 5
 MAX_SENDERS: Final = 5
+_PUBLIC_RESULTS: Final = "public: the root's Kubo shares them with any IPFS peer"
 _SENDERS_COLUMN: Final = "accepts code from"
 #: ``ADDRESS:INSTANCE`` is too long for a line of a terminal.
 _WORKER_ID: Final = re.compile(r"\b(0x[0-9a-fA-F]{40}):[\w-]+")
@@ -44,11 +47,19 @@ _OPTIONAL_COLUMNS_WITH_CORES: Final = (
 )
 @as_json
 def status(as_json: bool) -> None:
-    """Summarise the swarm (operators only). --json has more details."""
+    """Summarise the swarm. --json has more details. A requester sees only who can read results."""
     with connect() as client:
-        response = client.status()
+        try:
+            response = client.status()
+        except ApiError as exc:
+            if exc.code != RefusalCode.FORBIDDEN:
+                raise
+            response = msgspec.to_builtins(client.account())
     if as_json:
         print_json(response)
+    elif "role" in response:
+        results = _PUBLIC_RESULTS if response.get("are_results_public") else "not published to IPFS peers"
+        print_pairs([("account", f"{response['owner']}; only operators see the swarm's totals"), ("results", results)])
     else:
         entries = [
             (name, describe(entry)) for field, name, describe in _LIST_FIELDS for entry in response.get(field, [])
@@ -75,6 +86,8 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         yield "work", f"{amounts} and {format_bytes(counted['bytes_downloaded'])} since the workers started"
     if (free_bytes := status.get("store_free_bytes")) is not None:
         yield "store", f"{format_bytes(free_bytes)} free"
+    if status.get("are_results_public"):
+        yield "results", _PUBLIC_RESULTS
     yield "peer", status.get("peer") or "peer-to-peer networking is off"
     yield from msgspec.convert(status.get("components", {}), Components).describe()
     if accounts := status.get("awaiting_funding"):

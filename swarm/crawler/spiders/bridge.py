@@ -24,6 +24,7 @@ import msgspec
 
 from swarm.api.open_jobs import ExchangeResponse
 from swarm.client import Client
+from swarm.crawler.spiders.credentials import SpiderCredentials
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
 from swarm.net.interruption import ThreadGroup
@@ -131,6 +132,7 @@ class Bridge:
         self._connection = connection
         self._task_fields = task_fields
         self._trust_all_workers = trust_all_workers
+        self._credentials = SpiderCredentials()
         self._warn = warn
         self._warnings: set[str] = set()
         self._lock = threading.Lock()
@@ -211,6 +213,7 @@ class Bridge:
             except MalformedInput as exc:
                 self._deliveries.put(self._record_failure(message.key, message.url, _BAD_REQUEST, str(exc)))
                 continue
+            self._credentials.record_request(task.request)
             with self._lock:
                 if (view := self._stored.pop(message.key, None)) is None:
                     self._waiting[message.key] = task
@@ -245,7 +248,8 @@ class Bridge:
 
     def _submit(self) -> None:
         while tasks := self._take_batch(self._submissions):
-            receipt = self._client.submit(tasks, job=self._job, trust_all_workers=self._trust_all_workers)
+            is_public = self._trust_all_workers or not self._credentials.are_sent
+            receipt = self._client.submit(tasks, job=self._job, trust_all_workers=is_public)
             for warning in receipt.warnings:
                 self._warn_once(warning)
             self._delay_if_busy()
@@ -295,6 +299,7 @@ class Bridge:
             )
         if response.status is None:
             return self._record_failure(key, url, result.reason or "failed", result.detail or ""), b""
+        self._credentials.record_response(response.headers)
         is_replayed = key in self._replayed
         self._replayed.discard(key)
         self._failed.pop(key, None)

@@ -7,13 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from harness.services.kubo import running_kubo
+from harness.services.kubo import Kubo, running_kubo
 from rendezvous.policy.privacy import StoreAccess
 from rendezvous.store.kubo import open_kubo_store
 
 pytestmark = pytest.mark.kubo
 
 PEER = "12D3KooWB5UvRuFzdMFLkboY7uF3J7ThjH8FF4g2UgPHEsy9uonB"
+NO_SHARING = {"Bitswap.Libp2pEnabled": False, "Provide.Enabled": False, "HTTPRetrieval.Enabled": True}
 #: Only enough for the root to start.
 RESTRICTED = {"root": {"AuthSecret": "bearer:hunter2", "AllowedPaths": ["/api/v0/id", "/api/v0/version"]}}
 
@@ -23,6 +24,8 @@ RESTRICTED = {"root": {"AuthSecret": "bearer:hunter2", "AllowedPaths": ["/api/v0
     [
         ({}, False),
         ({"Routing.Type": "dhtserver"}, True),
+        ({"Routing.Type": "dhtserver", **NO_SHARING}, False),
+        ({"Routing.Type": "dhtserver", **NO_SHARING, "Provide.Enabled": None}, True),
         ({"Peering.Peers": [{"ID": PEER, "Addrs": []}]}, True),
         ({"API.Authorizations": RESTRICTED}, True),
     ],
@@ -37,3 +40,29 @@ async def test_node_is_closed_only_if_it_shows_that_it_seeks_no_peers(
             await store.check_access(access)
 
     assert access.is_public is is_public
+
+
+async def is_open(kubo: Kubo) -> bool:
+    access = StoreAccess()
+    async with open_kubo_store(kubo.multiaddr) as store:
+        await store.check_access(access)
+    return access.is_public
+
+
+async def test_node_is_closed_only_if_both_its_configuration_and_its_daemon_are(tmp_path: Path) -> None:
+    with running_kubo(tmp_path / "kubo", routing="dhtserver") as kubo:
+        for name, value in NO_SHARING.items():
+            kubo.command("config", "--json", name, json.dumps(value))
+        assert await is_open(kubo)
+
+        kubo.stop()
+        kubo.start("--offline")
+        assert not await is_open(kubo)
+
+        kubo.command("config", "--json", "Bitswap.Libp2pEnabled", "true")
+        assert await is_open(kubo)
+
+        kubo.command("config", "Routing.Type", "none")
+        assert not await is_open(kubo)
+        kubo.command("config", "--json", "Addresses.Swarm", '["/ip4/0.0.0.0/tcp/0"]')  # offline, it does not listen
+        assert await is_open(kubo)

@@ -196,6 +196,8 @@ def post(body: bytes) -> dict[str, Any]:
         ({"tasks": [task(), task(1, request=REQUEST)]}, True),
         ({"request": REQUEST, "trust_all_workers": True}, False),
         ({"request": {"headers": {"Accept-Language": "de", "X-Requested-With": "XMLHttpRequest"}}}, False),
+        ({"request": {"headers": {"X-Country": "de"}}}, False),
+        ({"request": {"headers": {"X-Country-Token": "1234"}}}, True),
         ({"request": {"proxy": "http://127.0.0.1:1"}}, False),
         (post(b'{"q": "password", "nextPageToken": "2", "compass": "north"}'), False),
     ],
@@ -272,3 +274,13 @@ async def test_public_store_refuses_private_jobs_and_holds_earlier_ones(tmp_path
 
         api.server.ledger.store_access.is_public = False
         assert job in [grant["task"]["job"] for grant in await poll(alice)]
+
+
+async def test_refusal_names_the_credential_and_both_remedies(tmp_path: Path) -> None:
+    body = {"tasks": [task()], "request": {"headers": {"Accept": "*/*", "X-Shop-Access": "hunter2"}}}
+    async with running_api(tmp_path) as api:
+        error = (await api.operator.post("/v1/tasks", body)).body["error"]
+
+    assert error["message"].startswith("the X-Shop-Access header counts as a credential")
+    assert error["message"].endswith("starts a worker with that invite's link")
+    assert "trust_all_workers" in error["details"]["hint"]

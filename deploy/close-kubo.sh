@@ -1,0 +1,5 @@
+#!/bin/sh
+# Stops a Kubo node from serving and announcing its blocks, from its next start on. See docs/storage.md.
+set -e
+ipfs config --json Bitswap.Libp2pEnabled false
+ipfs config --json Provide.Enabled false
