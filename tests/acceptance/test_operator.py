@@ -95,7 +95,7 @@ def test_operator_can_pause_quarantine_revoke_and_fail(scene: Scene) -> None:
     view = root.api.task(task)
     assert (view["status"], view["reason"], view["detail"]) == ("failed", "by_hand", "it hangs")
     until(lambda: other.listing() and not other.listing()["active"], "the holder to have dropped it")
-    scene.swarm("replay", task)
+    scene.swarm("retry", task)
     until(lambda: _assignee(root, task) == other.address, "the task to be granted again")
     scene.swarm("cancel", task)
 

@@ -42,7 +42,7 @@ EXPECTED = {
 def root(tmp_path_factory, needs_browser):
     with Scene(tmp_path_factory.mktemp("scene")) as scene:
         root = scene.root("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
-        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--render", "on", name="alice")
+        scene.worker(root, "--p2p", "off", "--allow-private", "on", "--render", "on", name="alice", link=root.url)
         yield root
 
 
