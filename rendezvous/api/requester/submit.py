@@ -52,7 +52,14 @@ from swarm.wire import (
     encode,
 )
 from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER
-from swarm.wire.tasks import DEFAULT_EXPIRY_S, EXCHANGE_KIND, MAX_EXPIRY_S, MAX_RUN_S, lacks_spending_limit
+from swarm.wire.tasks import (
+    DEFAULT_EXPIRY_S,
+    DEFAULT_MAX_PAGES,
+    EXCHANGE_KIND,
+    MAX_EXPIRY_S,
+    MAX_RUN_S,
+    lacks_spending_limit,
+)
 
 MAX_IDEMPOTENCY_KEY: Final = 128
 IDEMPOTENCY_KEY: Final = Query(
@@ -183,7 +190,8 @@ async def validate_submission(
         if index % TASKS_PER_SLICE == TASKS_PER_SLICE - 1:
             await asyncio.sleep(0)
     if lacks_spending_limit(submission):
-        return Refusal(RefusalCode.NO_SPENDING_LIMIT, "a paid crawl needs budget_wei, or a crawl.max_pages of its own")
+        message = f"a paid crawl needs budget_wei, or a crawl.max_pages other than the default of {DEFAULT_MAX_PAGES}"
+        return Refusal(RefusalCode.NO_SPENDING_LIMIT, message)
     op = Submit(
         owner=owner,
         job=job,

@@ -34,7 +34,7 @@ from swarm.wire import (
     Submission,
     encode,
 )
-from swarm.wire.tasks import RETIRED_LABELS, lacks_spending_limit
+from swarm.wire.tasks import DEFAULT_MAX_PAGES, RETIRED_LABELS, lacks_spending_limit
 
 #: The default time limit for a crawl.
 MAX_TIME_S: Final = JobDefinition("crawl", (), {}).max_time
@@ -122,7 +122,9 @@ def build_new_crawl(
     hint = f"for example, set {budget} to {show_wei(_EXAMPLE_PAGES * reward_wei)} for {_EXAMPLE_PAGES:,} pages"
     if lacks_spending_limit(submission):
         raise InvalidOption(
-            "budget", f"a paid crawl needs {budget}, or a {max_pages} other than the default", hint=hint
+            "budget",
+            f"a paid crawl needs {budget}, or a {max_pages} other than the default of {DEFAULT_MAX_PAGES}",
+            hint=f"{hint}\nto allow about as many pages as the default, set {max_pages} to {DEFAULT_MAX_PAGES - 1}",
         )
     if submission.crawl is None and reward_wei and submission.budget_wei is None:
         raise InvalidOption("budget", f"a paid spider needs {budget}", hint=hint)

@@ -139,6 +139,7 @@ def test_gas_estimate_matches_contract_measurements(tasks: int, measured: float)
         (("--reward", "2gwei", "--budget", "1gwei"), "the rewards for 1 task total 2gwei, but the budget is 1gwei"),
         (("--reward", "0.7eth"), "your allowance has 0.6eth left"),
         (("--reward", "1gwei"), "a paid crawl needs --budget, or a --max-pages other than the default"),
+        (("--reward", "1gwei", "--max-pages", "100000"), "set --max-pages to 99999"),
         (("--reward", "1gwei", "--budget", "1gwei", "--acceptance", "spot-check"), "1 task and 1 spot check total"),
         (("--budget", "1eth"), "--budget and --settle require --reward"),
     ],
