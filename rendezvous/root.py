@@ -31,7 +31,7 @@ from rendezvous.api.descriptors import WANTED_DESCRIPTORS
 from rendezvous.api.families.steps import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
-from rendezvous.api.http.tls_site import redirect_to_https
+from rendezvous.api.http.tls_site import require_https
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
@@ -170,7 +170,7 @@ async def serve(
             await stack.enter_async_context(beside(root))
         tls = create_tls_context(settings, root.directory)
         if tls is not None:
-            root.app.middlewares.insert(0, redirect_to_https)
+            root.app.middlewares.insert(0, require_https(settings.url))
         runner = ApiRunner(
             root.app,
             access_log=None,

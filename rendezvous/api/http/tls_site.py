@@ -10,13 +10,16 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
+import structlog
 from aiohttp import web
-from aiohttp.typedefs import Handler
+from aiohttp.typedefs import Handler, Middleware
 
 from rendezvous.api.http.envelope import error_response
 from swarm.model import Refusal, RefusalCode
-from swarm.net.plain_http import to_https
+from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, to_https
 from swarm.urls.canonical import is_this_machine
+
+log = structlog.get_logger()
 
 #: The first byte that a TLS client sends. No HTTP method starts with it.
 _HANDSHAKE: Final = b"\x16"
@@ -24,6 +27,13 @@ _HANDSHAKE: Final = b"\x16"
 _FIRST_BYTE_TIMEOUT_S: Final = 60.0
 #: The pause after a failure to accept, as when the process is out of file descriptors.
 _ACCEPT_RETRY_S: Final = 0.1
+#: The port that a Host header without one implies. Unless it is the root's own, a proxy has forwarded the request.
+_HTTP_PORT: Final = 80
+_PROXY_CAUSE: Final = "a proxy forwarded plain HTTP, which this root takes only on loopback"
+_PROXY_REMEDY: Final = (
+    "if you trust the network between them, restart the root without --tls or --tls-cert, "
+    f"after you run: export {PLAIN_HTTP_VARIABLE}=on"
+)
 
 
 class TlsSite(web.BaseSite):
@@ -92,18 +102,36 @@ async def _wait_until_readable(sock: socket.socket) -> None:
         loop.remove_reader(sock.fileno())
 
 
-@web.middleware
-async def redirect_to_https(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Redirect a plain request unless it stays on loopback. Behind a tunnel, only its ``Host`` shows that."""
-    if request.secure:
-        return await handler(request)
-    try:
-        host = urlsplit(f"http://{request.host}").hostname or ""
-        url = to_https(f"http://{request.host}")
-    except ValueError:
-        return error_response(Refusal(RefusalCode.BAD_REQUEST, "invalid Host header"))
-    if is_this_machine(request.remote or "") and is_this_machine(host):
-        return await handler(request)
+def require_https(root_url: str) -> Middleware:
+    """Return a middleware that redirects plain requests, unless they stay on loopback or come from a proxy."""
+    has_port_80 = urlsplit(root_url).port == _HTTP_PORT
+    has_logged = False
+
+    @web.middleware
+    async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
+        nonlocal has_logged
+        if request.secure:
+            return await handler(request)
+        try:
+            url = to_https(f"http://{request.host}")
+            parts = urlsplit(url)
+        except ValueError:
+            return error_response(Refusal(RefusalCode.BAD_REQUEST, "invalid Host header"))
+        # Behind a tunnel, only the Host header shows that a request has left loopback.
+        if is_this_machine(request.remote or "") and is_this_machine(parts.hostname or ""):
+            return await handler(request)
+        has_proxy_header = "Forwarded" in request.headers or "X-Forwarded-Proto" in request.headers
+        if not has_proxy_header and (has_port_80 or parts.port != _HTTP_PORT):
+            return _redirect(request, url)
+        if not has_logged:
+            has_logged = True
+            log.warning("proxied_request_refused", reason=_PROXY_CAUSE, todo=_PROXY_REMEDY)
+        return error_response(Refusal(RefusalCode.BAD_REQUEST, f"{_PROXY_CAUSE}; {_PROXY_REMEDY}"))
+
+    return middleware
+
+
+def _redirect(request: web.Request, url: str) -> web.Response:
     refusal = Refusal(RefusalCode.BAD_REQUEST, f"this root takes plain HTTP only on loopback; use {url}")
     response = error_response(refusal, headers={"Location": f"{url}{request.rel_url}"})
     response.set_status(HTTPStatus.TEMPORARY_REDIRECT)
