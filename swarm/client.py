@@ -79,9 +79,9 @@ class Client(ScheduleCalls, OpenJobCalls):
         url: The root's URL, such as ``https://root.example``. If the root has its own certificate, add ``#KEYID``.
         key: The API key of a requester or operator.
         timeout_s: The seconds that a request may go without progress. Large uploads get more.
-        patience_s: The number of seconds to keep retrying while the root is busy or down, and five times as long
-            while its store is down. If the root has never responded to this client, a connection error is raised
-            immediately.
+        patience_s: The number of seconds to keep retrying while the root is busy or down. The client waits five
+            times as long while the root's store is down, and 60 times as long while its key is suspended. If the root
+            has never responded to this client, a connection error is raised immediately.
         transport: A custom httpx transport.
         sleep: A replacement for ``time.sleep``, for tests.
         clock: A replacement for ``time.monotonic``, for tests.

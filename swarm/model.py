@@ -332,6 +332,8 @@ class RefusalCode(enum.StrEnum):
     KEY_REVOKED = "key_revoked"
     #: The caller is not permitted to do this, usually because the API key has the wrong role.
     FORBIDDEN = "forbidden"
+    #: The root was restored, and its operator has yet to confirm this API key or invite. Retry later.
+    ACCESS_SUSPENDED = "access_suspended"
     #: The invite is missing, unknown, expired or used up. Ask the operator for a new join link.
     INVITE_INVALID = "invite_invalid"
     #: The enrolment challenge has expired or was not issued by this swarm. Get a new one from ``/settings``.

@@ -268,7 +268,8 @@ class Dashboard:
 
     async def _login_page(self, request: web.Request, refusal: Refusal, *, to: str | None = None) -> web.Response:
         """Return the login form, or an error page if logging in would not help."""
-        if refusal.code is RefusalCode.RATE_LIMITED or STATUS_OF[refusal.code] >= 500:
+        is_outage = STATUS_OF[refusal.code] >= 500 and refusal.code is not RefusalCode.ACCESS_SUSPENDED
+        if refusal.code is RefusalCode.RATE_LIMITED or is_outage:
             return _html_response(*await self._render(request, _error_page(refusal)))
         if request.method == "GET" and to is None:
             to = request.path_qs

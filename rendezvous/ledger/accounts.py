@@ -14,6 +14,7 @@ from rendezvous.ledger.models.ops import KeepAcceptance, KeepSigningKey, RemoveW
 from rendezvous.ledger.models.rows import WorkerRow
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.suspension import check_invite
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.trust import delete_trust, redeem_trusted_invite, trust_local_worker
 from swarm.formatting.counts import number_of
@@ -107,7 +108,7 @@ def put_invite(tx: Transaction, op: PutInvite) -> None:
 def enrol(tx: Transaction, op: Enrol) -> Refusal | None:
     """Bind a worker to its payout address and store its API key."""
     address = op.worker.address
-    if (refusal := tx.rule_cache.refuse_revoked(address)) is not None:
+    if refusal := tx.rule_cache.refuse_revoked(address) or check_invite(tx, op.invite_digest, op.worker):
         return refusal
     if not tx.db.run(USE_CHALLENGE, challenge=op.challenge, address=address, now=tx.now):
         return Refusal(

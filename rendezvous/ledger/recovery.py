@@ -7,7 +7,7 @@ hands out work again:
    are reserved for it (``tasks.reservations``).
 2. All work waits for a *grace period*, which starts when the first worker returns.
 3. Paid work waits until every payment is accounted for, or the operator resumes it (``rendezvous.money.recovery``).
-4. New work and existing keys wait until the operator confirms them (``suspension``).
+4. New work, existing keys and invites wait until the operator confirms them (``suspension``).
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from rendezvous.ledger.admin import unpark, unpark_all
-from rendezvous.ledger.db.counters import RESTORED_FENCE
+from rendezvous.ledger.db.counters import RESTORED_FENCE, SUSPENDED_BEFORE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import IN_GRACE, OPERATION, PAID_WORK_WAITS, RECOVERIES, WAITS_FOR_RECOVERY
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.suspension import suspend_access
+from rendezvous.ledger.suspension import has_request_options, suspend_access
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.reservations import end_lapsed_reservations, reserve
@@ -60,6 +60,7 @@ _LAST_ACTIVITY: Final = Sql("""
 #: Tasks whose leases could still produce a result. A cancelled task keeps its lease until it would have expired.
 _LEASED: Final = Sql("SELECT seq FROM tasks WHERE status = 'active' OR (status = 'cancelled' AND lease_until > :since)")
 _EXPIRED_LEASES: Final = Sql("SELECT seq FROM tasks WHERE status = 'pending' AND lease_until IS NOT NULL")
+_HOLDERS: Final = Sql("SELECT DISTINCT worker FROM tasks WHERE status = 'active'")
 _END_LEASE: Final = Sql("UPDATE tasks SET lease_until = NULL WHERE seq = :seq")
 _ANY_PAYER: Final = Sql("SELECT address FROM senders LIMIT 1")
 _FIRST_HELD_FENCE: Final = Sql("SELECT min(fence) FROM held_payments")
@@ -153,8 +154,6 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
     tx.db.run(_AWAIT_STATEMENTS, since=backup_at - ACTIVE_S)
     tx.next(RECOVERIES)
     tx.set_counter(IN_GRACE, 1)
-    if cause not in (Cause.NONCE, Cause.LATE_TRANSACTION):  # these do not show that commits were lost
-        suspend_access(tx)
     why = "" if cause is Cause.RESTORE else f"found a {cause.replace('_', ' ')} that the ledger does not know"
     log_action(tx, who=RECOVERY, action="restored", subject="swarm", why=why)
     for row in leased:
@@ -165,17 +164,29 @@ def begin(tx: Transaction, cause: Cause, *, backup_at: float, first_lost_fence: 
         else:
             row.lease_until = None
             tx.db.run(_END_LEASE, seq=row.seq)
+    if cause not in (Cause.NONCE, Cause.LATE_TRANSACTION):  # these do not show that commits were lost
+        _suspend(tx)
     if _has_payer(tx):
         hold_paid_work(tx, WAITS_FOR_RECOVERY)
         tx.money.begin_recovery()
     tx.write()
 
 
+def _suspend(tx: Transaction) -> None:
+    """Suspend access, and end the leases through which a revoked worker could get a job's login session."""
+    suspend_access(tx)
+    if not tx.counter(SUSPENDED_BEFORE):
+        return
+    for row in tx.held(*(worker for (worker,) in tx.db.rows(_HOLDERS))):
+        if has_request_options(row.requirements):
+            release_task(tx, row, Actor.LEDGER, detail="access was suspended")
+
+
 def confirm_rollback(tx: Transaction, cause: Cause) -> None:
     """Record that the unknown nonce that started the recovery was the root's own."""
     state = load_state(tx)
     if state is not None and state.cause == Cause.NONCE:
-        suspend_access(tx)
+        _suspend(tx)
     tx.db.run(_CONFIRM, cause=cause.value)
 
 

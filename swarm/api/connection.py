@@ -22,10 +22,10 @@ RETRY_STATUSES: Final = frozenset({429, 503})
 INITIAL_RETRY_DELAY_S: Final = 0.25
 MAX_RETRY_DELAY_S: Final = 5.0
 PAGE_SIZE: Final = 200
-#: Requests wait this many times longer for the root's store, which has no standby to take over.
-STORE_PATIENCE_FACTOR: Final = 5
-#: Many requests may be waiting for the store, so they share one warning per interval.
-_STORE_WARNING_INTERVAL_S: Final = 60.0
+#: Requests wait this many times longer for the root's store, which has no standby to take over, and for an operator.
+_PATIENCE_FACTORS: Final[Mapping[str, int]] = {RefusalCode.IPFS_UNAVAILABLE: 5, RefusalCode.ACCESS_SUSPENDED: 60}
+#: Many requests may be waiting, so they share one warning per interval.
+_WARNING_INTERVAL_S: Final = 60.0
 #: Errors that another root of a cluster may not have.
 _ROOT_ERRORS: Final = frozenset(
     {RefusalCode.LEDGER_UNAVAILABLE, RefusalCode.IPFS_UNAVAILABLE, RefusalCode.SHUTTING_DOWN, NOT_A_ROOT}
@@ -71,7 +71,7 @@ class Connection:
         self._clock = clock
         self._rng = rng
         self._has_responded = False
-        self._store_warned_at = -math.inf
+        self._warned_at = -math.inf
 
     def close(self) -> None:
         (self._failover or self._http).close()
@@ -133,8 +133,7 @@ class Connection:
                     continue
                 if exc.status not in RETRY_STATUSES:
                     raise
-                if exc.code == RefusalCode.IPFS_UNAVAILABLE:
-                    patience_s = STORE_PATIENCE_FACTOR * self._patience_s
+                patience_s = max(patience_s, _PATIENCE_FACTORS.get(exc.code, 1) * self._patience_s)
                 error, delay_s = exc, max(next(delays), exc.retry_after_s or 0)
             else:
                 self._on_success(http.url)
@@ -145,14 +144,19 @@ class Connection:
             delay_s *= 1 + self._rng.random() / 4
             if self._clock() + delay_s > started_at + patience_s:
                 raise error
-            self._warn_of_store_outage(error)
+            self._warn_of_long_wait(error)
             self._sleep(delay_s)
 
-    def _warn_of_store_outage(self, error: ApiError | ApiUnreachable) -> None:
-        is_outage = isinstance(error, ApiError) and error.code == RefusalCode.IPFS_UNAVAILABLE
-        if is_outage and self._clock() - self._store_warned_at >= _STORE_WARNING_INTERVAL_S:
-            self._store_warned_at = self._clock()
+    def _warn_of_long_wait(self, error: ApiError | ApiUnreachable) -> None:
+        if not isinstance(error, ApiError) or error.code not in _PATIENCE_FACTORS:
+            return
+        if self._clock() - self._warned_at < _WARNING_INTERVAL_S:
+            return
+        self._warned_at = self._clock()
+        if error.code == RefusalCode.IPFS_UNAVAILABLE:
             _log.warning("the root's IPFS node (Kubo) or bucket is not responding; retrying")
+        else:
+            _log.warning("waiting, because %s", error)
 
     def _move_from(self, failed: ApiHttp, tried: set[str]) -> bool:
         """Switch to another root if possible, and return whether the request has yet to be tried there."""

@@ -121,6 +121,17 @@ def _check_root_version(settings: Settings) -> None:
         raise ApiError(RefusalCode.VERSION_UNSUPPORTED, describe_old_root("worker", __version__, root=version))
 
 
+def _postpone_joining(error: ApiError, *, delay_s: float, timeout_s: float) -> float:
+    """Log the reason for a long wait, and return the new time limit for joining."""
+    if error.code == RefusalCode.RATE_LIMITED:
+        log.info("joining_postponed", reason=str(error), wait_s=round(delay_s, 1))
+        return max(timeout_s, BUSY_JOIN_TIMEOUT_S)
+    if error.code == RefusalCode.ACCESS_SUSPENDED and timeout_s < math.inf:
+        log.warning("invite_suspended", reason=str(error))
+        return math.inf
+    return timeout_s
+
+
 def _is_plain_loopback(url: str) -> bool:
     return not is_https(url) and is_this_machine(urlsplit(url).hostname or "")
 
@@ -569,9 +580,7 @@ class ApiMember:
                 error = exc
                 self._last_error = str(exc)
                 delay_s += exc.retry_after_s
-                if exc.code == RefusalCode.RATE_LIMITED:
-                    log.info("joining_postponed", reason=str(exc), wait_s=round(delay_s, 1))
-                    timeout_s = BUSY_JOIN_TIMEOUT_S
+                timeout_s = _postpone_joining(exc, delay_s=delay_s, timeout_s=timeout_s)
             if attempt >= MIN_JOIN_ATTEMPTS and trio.current_time() + delay_s > started_at + timeout_s:
                 hint = await _find_hint(self.url, error)
                 raise ApiUnreachable(self.url, self._last_error, hint=f"{hint}\n{_RESTART_HINT}")

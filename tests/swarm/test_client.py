@@ -326,6 +326,25 @@ def test_store_outage_is_reported_once(api: FakeApi, time: FakeClock, caplog: py
     assert caplog.messages == ["the root's IPFS node (Kubo) or bucket is not responding; retrying"]
 
 
+def test_suspended_key_is_reported_at_once_and_works_after_the_confirmation(
+    api: FakeApi, time: FakeClock, caplog: pytest.LogCaptureFixture
+) -> None:
+    transport = api.transport()
+
+    def handle(request: httpx.Request) -> httpx.Response:
+        assert bool(caplog.messages) == (time.now > started_at)
+        if time.now < started_at + 1800:
+            return httpx.Response(503, json={"error": {"code": "access_suspended", "message": "it is suspended"}})
+        return transport.handle_request(request)
+
+    started_at = time.now
+    mock = httpx.MockTransport(handle)
+    with Client("https://root", KEY, transport=mock, sleep=time.sleep, clock=lambda: time.now) as client:
+        assert client.content(api.store(b"tea").cid) == b"tea"
+
+    assert set(caplog.messages) == {"waiting, because it is suspended"}
+
+
 def test_long_store_outage_is_an_error_instead_of_missing_rows(api: FakeApi, time: FakeClock) -> None:
     with fail_downloads(api, time, for_s=3600) as client:
         job = client.submit(pages(1)).job

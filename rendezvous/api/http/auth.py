@@ -16,7 +16,7 @@ import attrs
 from rendezvous.api.http.request import Caller
 from rendezvous.ledger.models.admin_ops import PutInvite
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.suspension import CONFIRM_COMMAND
+from rendezvous.ledger.suspension import KEY_SUSPENDED
 from swarm.model import Refusal, RefusalCode, Role
 
 if TYPE_CHECKING:
@@ -100,8 +100,7 @@ class Keys:
                 RefusalCode.UNAUTHORIZED, "unknown API key; check that it is complete and belongs to this swarm"
             )
         if is_suspended:  # not cached, so that the key works as soon as it is confirmed
-            message = f"the root was restored; this key is suspended until the operator runs: {CONFIRM_COMMAND}"
-            return Refusal(RefusalCode.FORBIDDEN, message)
+            return KEY_SUSPENDED
         caller: Caller | Refusal
         if row.revoked:
             caller = _revoked_error(row)

@@ -68,6 +68,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "end_rule": frozenset({_C.NOT_FOUND}),
     "enrol": frozenset(
         {
+            _C.ACCESS_SUSPENDED,
             _C.CHALLENGE_EXPIRED,
             _C.CHALLENGE_USED,
             _C.FORBIDDEN,
@@ -129,7 +130,7 @@ def refusals(route: Route) -> dict[int, list[RefusalCode]]:
         codes.add(_C.RATE_LIMITED)
     if route.roles != ANYONE:
         codes |= {_C.UNAUTHORIZED, _C.KEY_REVOKED, _C.FORBIDDEN, _C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}
-        codes.add(_C.VERSION_UNSUPPORTED)
+        codes |= {_C.ACCESS_SUSPENDED, _C.VERSION_UNSUPPORTED}
     if route.body is not None or route.raw:
         codes.add(_C.BODY_TOO_LARGE)
     if "{" in route.path:

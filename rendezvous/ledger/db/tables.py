@@ -811,7 +811,7 @@ invites = Table(
     "invites",
     metadata,
     Column("digest", LargeBinary, primary_key=True),
-    Column("uses_left", Integer, nullable=False),
+    Column("uses_left", Integer, nullable=False),  # negative while the invite is suspended (``ledger.suspension``)
     Column("expires_at", Double, nullable=False),
 )
 

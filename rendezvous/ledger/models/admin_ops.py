@@ -283,7 +283,7 @@ class PutInvite(Operation[None], frozen=True, kw_only=True):
 
 
 class Enrol(Operation[Refusal | None], frozen=True, kw_only=True):
-    """Enrol a worker and store its key. Can fail with ``key_revoked``, ``challenge_used`` or ``invite_invalid``."""
+    """Enrol a worker and store its key. Fails if it is revoked, or if its challenge or invite cannot be used."""
 
     challenge: str
     worker: WorkerRef

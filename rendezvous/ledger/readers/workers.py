@@ -117,8 +117,11 @@ class WorkerReader(Reader):
         return is_key_suspended(key.created_at, suspended_before=self._read_counter(SUSPENDED_BEFORE))
 
     def list_open_invites(self, *, now: float) -> list[tuple[int, float]]:
-        """Return the remaining uses and the expiry of each ordinary invite that still admits workers."""
-        sql = "SELECT uses_left, expires_at FROM invites WHERE uses_left > 0 AND expires_at > :now ORDER BY expires_at"
+        """Return the remaining uses and the expiry of each ordinary invite that has any, even if it is suspended."""
+        sql = """
+            SELECT abs(uses_left) AS uses_left, expires_at FROM invites
+            WHERE uses_left != 0 AND expires_at > :now ORDER BY expires_at
+        """
         return [(row.uses_left, row.expires_at) for row in self._database.rows(sql, now=now)]
 
     def has_login_ended(self, login: str, *, era: int) -> bool:

@@ -54,6 +54,7 @@ SENTENCES: Final[Sentences] = {
     "executor_left_out": "The plugin for {kind} tasks is not used: {why}",
     "function_fails": "The root reports that {reason}",
     "functions_restored": "The root gives this worker calls of all its functions again.",
+    "invite_suspended": "Waiting to join, because {reason}",
     "job_left": "Left the job {job}, because {reason}.",
     "joining_postponed": "Waiting {wait_s} s to join: {reason}",
     "key_not_taken": "The root rejected the saved key, so the worker is enrolling again: {reason}",

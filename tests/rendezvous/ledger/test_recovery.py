@@ -14,13 +14,14 @@ from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, ne
 from rendezvous.api.requester.tasks import _explain
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.crawler.frontier.deduplication import key_of
-from rendezvous.ledger.models.admin_ops import SetAllowance
+from rendezvous.ledger.models.admin_ops import Enrol, PutInvite, SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
+from rendezvous.ledger.trust import PutTrustedInvite
 from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
 from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.escrow import Funding
@@ -29,7 +30,7 @@ from rendezvous.money.recovery.report import ReleaseUnknown, ResumePaidWork, Rew
 from rendezvous.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
 from swarm.content.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
-from swarm.wire import CrawlRules
+from swarm.wire import LOGIN_LABEL, REQUESTS_LABEL, CrawlRules, Requires
 
 PAYER = "0x" + "9" * 40
 REWARD = 10**15
@@ -177,6 +178,45 @@ def test_workers_deliver_and_are_paid_but_get_no_new_task_until_access_is_confir
     assert (world.count_rewards(), world.claim(BOB)) == ({ALICE.address: 2}, [])
     world.apply(ConfirmAccess(who="operator"))
     assert [lease.task for lease in world.claim(BOB)] == tasks[2:]
+
+
+@pytest.mark.parametrize("label", [REQUESTS_LABEL, LOGIN_LABEL])
+def test_no_worker_has_a_task_with_request_options_until_access_is_confirmed(world: Restorable, label: str) -> None:
+    facts = replace(NOOP, labels=frozenset({label}))
+    tasks = world.submit(*(new_task(requires=Requires(labels=(label,))) for _ in range(2)))
+    world.claim(ALICE, facts=facts)
+    world.back_up()
+    (kept,) = world.claim(ALICE, facts=facts)
+    world.restore(confirms=False)
+    world.send_statement(ALICE, [kept])
+    world.recover()
+
+    assert (world.reader.leases_of(ALICE), world.claim(ALICE, facts=facts)) == ([], [])
+    world.apply(ConfirmAccess(who="operator"))
+    assert {lease.task for lease in world.claim(ALICE, want=2, facts=facts)} == set(tasks)
+
+
+def test_restored_invites_admit_no_new_worker_until_access_is_confirmed(world: Restorable) -> None:
+    def enrol(worker: WorkerRef, invite: bytes) -> RefusalCode | None:
+        world.now += 1
+        unique = {"challenge": str(world.now), "key_digest": str(world.now).encode()}
+        options = {"payout": worker.address, "peer_id": "12D3KooW", "is_trusted": invite == b"trusted"}
+        refusal = world.apply(Enrol(worker=worker, invite_digest=invite, **unique, **options))
+        return refusal and refusal.code
+
+    world.apply(PutInvite(digest=b"old", uses=2, expires_in_s=3600))
+    world.apply(PutTrustedInvite(digest=b"trusted", expires_in_s=3600, who="operator"))
+    assert enrol(ALICE, b"old") is None
+    world.back_up()
+    world.restore(confirms=False)
+
+    assert [enrol(BOB, b"old"), enrol(BOB, b"trusted")] == [RefusalCode.ACCESS_SUSPENDED] * 2
+    assert [uses for uses, _ in world.reader.list_open_invites(now=world.now)] == [1]
+    world.apply(PutInvite(digest=b"new", uses=1, expires_in_s=3600))
+    assert [enrol(ALICE, b"old"), enrol(CAROL, b"new")] == [None, None]
+    world.apply(ConfirmAccess(who="operator"))
+    assert [enrol(BOB, b"old"), enrol(BOB, b"trusted")] == [None, None]
+    assert enrol(CAROL, b"old") is RefusalCode.INVITE_INVALID
 
 
 def test_fences_keep_rising_if_one_backup_is_restored_twice(world: Restorable) -> None:
