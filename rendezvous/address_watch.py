@@ -18,6 +18,7 @@ from swarm.net.interfaces import OwnAddresses, list_unique_local_addresses
 
 log = structlog.get_logger()
 
+_NEW_LINK_HINT: Final = "for a new join link, run: swarm-root invite"
 #: A check takes a few system calls.
 CHECK_INTERVAL_S: Final = 2.0
 
@@ -79,6 +80,6 @@ class AddressWatch:
         if not urls or urls == self._urls:
             return
         if urls[0] != self._urls[0]:
-            log.info("root_address_changed", url=urls[0], former=self._urls[0])
+            log.info("root_address_changed", url=urls[0], former=self._urls[0], todo=_NEW_LINK_HINT)
         self._urls = urls
         self._announce(urls)

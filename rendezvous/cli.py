@@ -16,6 +16,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
@@ -35,6 +36,7 @@ from rendezvous.commands.base import (
     warn_unknown_owner,
 )
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
+from rendezvous.commands.location import add_location, add_location_to_log, name_location
 from rendezvous.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
 from swarm import __version__
@@ -185,15 +187,20 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
         settings = _apply_sharing(settings)
     display = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
-        display = RootDisplay(screen)
+        display = RootDisplay(screen, locate=partial(add_location, settings))
         configure_screen(screen, display.describe, level=settings.log_level)
     else:
         configure(level=settings.log_level)
+    add_location_to_log(settings)
     if waits := click.get_current_context().find_object(RecoveryWaits):
         settings = attrs.evolve(settings, recovery_waits=waits)
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
-        runner.run(_run(settings, display))
+        try:
+            runner.run(_run(settings, display))
+        except SwarmError as exc:
+            exc.hint = exc.hint and add_location(settings, exc.hint)
+            raise
 
 
 def _apply_sharing(settings: RootSettings) -> RootSettings:
@@ -285,11 +292,11 @@ def _print_ready(
     print_text(f"the root is running at {info.door}; the operator key is in {info.operator_key_file}")
     for label, description in info.components.describe():
         print_text(f"{label}: {description}")
-    print_text("for a login link to its dashboard, run: swarm-root dashboard")
+    print_text(add_location(settings, "for a login link to its dashboard, run: swarm-root dashboard"))
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
     print_text(f"to also run the code that programs send: swarm-worker '{info.join_link}' --accept-code")
     for line in install_lines:
-        print_text(line)
+        click.echo(line)
     if link_hint is not None and settings.lacks_public_url:
         _warn_local_link(link_hint)
     elif link_hint is not None:
@@ -399,9 +406,10 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     )
     click.echo(format_join_link(link))
     if trusted:
-        print_text(f"to revoke this trust, run: swarm-root trust revoke {format_invite_id(op.digest)}", err=True)
+        command = add_location(settings, f"swarm-root trust revoke {format_invite_id(op.digest)}")
+        print_text(f"to revoke this trust, run: {command}", err=True)
     if not is_this_machine(urlsplit(root_url).hostname or ""):
-        print_text("\n".join(describe_lines(format_join_link(link))), err=True)
+        click.echo("\n".join(describe_lines(format_join_link(link))), err=True)
     elif url is None:
         _warn_local_link("run the root with --share or --public-url, or pass --url")
 
@@ -454,7 +462,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None,
         ops.append(AllowCode(owner=name, who=OPERATOR))
     replaced = apply(settings, *ops, PutKey(digest=digest_of(key), role=Role(role), owner=name))
     click.echo(key)
-    print_text(f"created a key for {role} {name}; it will not be shown again", err=True)
+    print_text(f"created a key for {role} {name} in {name_location(settings)}; it will not be shown again", err=True)
     if allow_code:
         print_text(f"{name} may send code to workers that have --accept-code", err=True)
     if replaced:
@@ -613,9 +621,12 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
     find_data_directory(settings)
     revoked = apply(settings, Revoke(owner=name, who=OPERATOR, why=why))
     if not revoked.keys and not revoked.workers:
-        raise ConfigurationError(f"no keys found for {name}", hint="see swarm-root keys list")
+        raise ConfigurationError(
+            f"no keys found for {name} in {name_location(settings)}",
+            hint=add_location(settings, "see: swarm-root keys list"),
+        )
     requeued = f"; tasks requeued: {revoked.requeued}" if revoked.workers else ""
-    print_text(f"keys revoked for {name}: {revoked.keys}{requeued}")
+    print_text(f"keys revoked for {name} in {name_location(settings)}: {revoked.keys}{requeued}")
 
 
 @cli.command(

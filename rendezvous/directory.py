@@ -10,7 +10,9 @@ they can read the directory without its lock while the root is running.
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
+import shlex
 import socket
 from collections.abc import Iterator
 from pathlib import Path
@@ -28,6 +30,8 @@ SWARM_KEY: Final = "swarm.key"
 SWARM_FILE: Final = "swarm.json"
 #: The ledger snapshot in a full backup. A root refuses to start in a directory that contains this file.
 LEDGER_COPY: Final = "ledger.backup"
+#: The file that names the directory into which a backup of this one was restored. Backups omit it.
+REPLACED_FILE: Final = "ledger.replaced"
 _SEED_BYTES: Final = 32
 #: GossipSub's sequence numbers count up from the epoch. This allows for six years at the highest message rate.
 _MAX_MESSAGES_PER_EPOCH: Final = 2**32
@@ -257,6 +261,20 @@ def open_directory(path: Path, *, name: str | None = None) -> Iterator[RootDirec
             swarm = SwarmFile(network_id=secrets.token_hex(8), name=name or socket.gethostname()[:64] or "swarm")
             write_private(path / SWARM_FILE, msgspec.json.format(msgspec.json.encode(swarm)) + b"\n")
         yield find_directory(path)
+
+
+def check_not_replaced(path: Path) -> None:
+    """Raise ``ConfigurationError`` if a backup of this directory was restored to another, which still exists."""
+    marker = read_private(path / REPLACED_FILE)
+    if marker is None:
+        return
+    successor = Path(os.fsdecode(marker))
+    if (successor / SWARM_KEY).exists() and not successor.samefile(path):
+        raise ConfigurationError(
+            f"a restore has replaced {path}; nothing was changed",
+            hint=f"repeat the command with: --data {shlex.quote(str(successor))}\n"
+            f"if the old root is still the one in use, delete {path / REPLACED_FILE}",
+        )
 
 
 def adopt_swarm(path: Path, source: Path) -> None:

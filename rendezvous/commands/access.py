@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import getpass
-import shlex
 import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING
 import click
 
 from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger
+from rendezvous.commands.location import add_location, name_location
 from rendezvous.settings import RootSettings
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
@@ -18,8 +18,6 @@ from swarm.model import Role
 from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
-    from sqlalchemy.engine import Engine
-
     from rendezvous.ledger.reader import LedgerReader
 
 _REVOKING = """\
@@ -27,7 +25,8 @@ The ledger does not know what was revoked after its backup. Repeat that first:
   swarm-root keys revoke NAME|ADDRESS
   swarm-root trust revoke ID|ADDRESS
   swarm-root code deny NAME
-To replace a key that has leaked: swarm-root keys add ROLE NAME"""
+To replace a key that has leaked:
+  swarm-root keys add ROLE NAME"""
 
 
 @click.command(
@@ -48,28 +47,28 @@ def confirm_access(settings: RootSettings, end_invites: bool, yes: bool) -> None
     keys, workers, invites and permissions, and asks before it revives them. It needs no key, and works whether or not
     the root is running.
     """
+    from rendezvous.directory import check_not_replaced
     from rendezvous.ledger.suspension import ConfirmAccess
 
+    check_not_replaced(settings.data)
     if not read_ledger(settings, lambda reader: reader.is_access_suspended()):
-        print_text("access is not suspended; there is nothing to confirm")
+        print_text(f"access is not suspended in {name_location(settings)}; there is nothing to confirm")
         return
     for line in read_ledger(settings, lambda reader: list(_describe_access(reader))):
         print_text(line)
     if not yes:
-        click.echo(f"\n{_REVOKING}\n")
+        click.echo(f"\n{add_location(settings, _REVOKING)}\n")
         confirm("Let all of these work again?", hint="pass --yes; nothing was changed")
     apply(settings, ConfirmAccess(who=getpass.getuser(), ends_invites=end_invites))
-    print_text("confirmed; keys work again, and workers get new tasks")
+    print_text(f"confirmed access in {name_location(settings)}; keys and invites work again, and work resumes")
 
 
-def print_confirm_step(settings: RootSettings, engine: Engine) -> None:
+def print_confirm_step(settings: RootSettings) -> None:
     """Tell the operator of a restored ledger how to end the suspension."""
-    from rendezvous.ledger.db.errors import list_location_options
     from rendezvous.ledger.suspension import CONFIRM_COMMAND
 
-    location = list_location_options(engine.url if settings.ledger else None, settings.data)
     print_text("keys, permissions and new work are suspended until you review and confirm them:")
-    print_text(f"  {CONFIRM_COMMAND} {shlex.join(location)}")
+    print_text(add_location(settings, f"  {CONFIRM_COMMAND}"))
 
 
 def _describe_access(reader: LedgerReader) -> Iterator[str]:
@@ -77,7 +76,7 @@ def _describe_access(reader: LedgerReader) -> Iterator[str]:
     trusted = reader.trusted_invites()
     sections = {
         "Keys": [f"{key.owner} ({key.role})" for key in keys if key.role is not Role.WORKER],
-        "Workers": sorted({key.owner for key in keys if key.role is Role.WORKER}),
+        "Workers' keys": sorted({key.owner for key in keys if key.role is Role.WORKER}),
         "Invites": list(_describe_invites(reader)),
         "Trusted workers": sorted({invite.address for invite in trusted if invite.address is not None}),
         "May send code": reader.list_code_senders(),

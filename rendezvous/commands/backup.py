@@ -15,6 +15,7 @@ import click
 from rendezvous.commands.access import print_confirm_step
 from rendezvous.commands.base import apply, find_data_directory, options, print_text
 from rendezvous.commands.ledger import existing_ledger
+from rendezvous.commands.location import add_location
 from swarm.errors import LedgerUnavailable
 from swarm.formatting.terminal import unwrap
 from swarm.process.command_line import Command
@@ -106,7 +107,7 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
     finally:
         engine.dispose()
     root = find_data_directory(settings)
-    start = shlex.join(["swarm-root", "run", "--data", str(root.path)])
+    start = add_location(settings, "swarm-root run")
     if inspect:
         apply(settings, Pause(scope=Scope.SWARM, who="restore", why="this is a copy for inspection"))
         print_text(f"copied swarm {root.swarm.name} to {root.path} for inspection; start it with: {start}")
@@ -116,10 +117,9 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
         print_text("results stored in Kubo (--ipfs) are not in this backup: restore its repository too", err=True)
     if root.swarm.url is not None:
         print_text(f"it will replace the root at {root.swarm.url}")
-    print_text(
-        "if the swarm pays workers, paid work waits until all payments are accounted for; see swarm-root recovery"
-    )
-    print_confirm_step(settings, engine)
+    report = add_location(settings, "swarm-root recovery")
+    print_text(f"if the swarm pays workers, paid work waits until all payments are accounted for:\n  {report}")
+    print_confirm_step(settings)
 
 
 @click.command(

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import attrs
 import click
 
+from rendezvous.commands.location import add_location
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.formatting.terminal import fit
@@ -150,7 +151,9 @@ def confirm(question: str, *, hint: str) -> None:
     """Ask for confirmation, and abort unless it is given. Without a terminal, raise an error with this hint."""
     if not sys.stdin.isatty():
         raise ConfigurationError("cannot ask for confirmation without a terminal", hint=hint)
-    click.confirm(question, abort=True, err=True)
+    if not click.confirm(question, err=True):
+        print_text("nothing was changed", err=True)
+        raise click.Abort
 
 
 def print_fields(facts: Mapping[str, str]) -> None:
@@ -208,7 +211,8 @@ def check_owner_name(name: str) -> None:
 def warn_unknown_owner(settings: RootSettings, name: str) -> None:
     """Print a warning if no key has this owner."""
     if all(key.owner != name for key in read_ledger(settings, lambda reader: reader.api_keys())):
-        print_text(f"warning: {name} has no key; check the name with: swarm-root keys list", err=True)
+        hint = add_location(settings, "check the name with: swarm-root keys list")
+        print_text(f"warning: {name} has no key; {hint}", err=True)
 
 
 def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
@@ -222,10 +226,12 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     """Apply operations directly to the ledger in one transaction, and return the last result.
 
     Raises:
-        ConfigurationError: An operation was rejected.
+        ConfigurationError: An operation was rejected, or a restore has replaced the data directory.
     """
+    from rendezvous.directory import check_not_replaced
     from rendezvous.ledger.core import LedgerCore
 
+    check_not_replaced(settings.data)
     with open_ledger_engine(settings) as engine:
         core = LedgerCore(engine)
         try:

@@ -14,6 +14,7 @@ from rendezvous.commands.base import (
     warn_unknown_owner,
 )
 from rendezvous.commands.help import Group
+from rendezvous.commands.location import add_location, name_location
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 
@@ -50,7 +51,7 @@ def allow_sender(settings: RootSettings, name: str, why: str) -> None:
     check_owner_name(name)
     find_data_directory(settings)
     apply(settings, AllowCode(owner=name, who=OPERATOR, why=why))
-    print_text(f"{name} may send code to workers that have --accept-code")
+    print_text(f"{name} may send code to workers that have --accept-code; saved in {name_location(settings)}")
     warn_unknown_owner(settings, name)
 
 
@@ -69,8 +70,13 @@ def deny_sender(settings: RootSettings, name: str, why: str) -> None:
     check_owner_name(name)
     find_data_directory(settings)
     if not apply(settings, DenyCode(owner=name, who=OPERATOR, why=why)):
-        raise ConfigurationError(f"{name} is not among those who may send code", hint="see swarm-root code list")
-    print_text(f"{name} may no longer send code; unfinished calls with such code will fail")
+        raise ConfigurationError(
+            f"{name} is not among those who may send code in {name_location(settings)}",
+            hint=add_location(settings, "see: swarm-root code list"),
+        )
+    print_text(
+        f"{name} may no longer send code in {name_location(settings)}; unfinished calls with such code will fail"
+    )
 
 
 @code.command(name="list", examples=[("list who may send code", "swarm-root code list")])
@@ -82,4 +88,5 @@ def list_senders(settings: RootSettings) -> None:
     for name in names:
         print_text(name)
     if not names:
-        print_text("nobody may send code; to allow someone, run: swarm-root code allow NAME", err=True)
+        hint = add_location(settings, "to allow someone, run: swarm-root code allow NAME")
+        print_text(f"nobody may send code; {hint}", err=True)

@@ -47,7 +47,7 @@ SENTENCES: Final[Sentences] = {
     "pay_desk_waits": "Payments are delayed: {reason}",
     "python_unavailable": "A new worker cannot get Python from this root: {reason}",
     "robots_unavailable": "The robots.txt of {origin} is unavailable: {why}",
-    "root_address_changed": "The root is now at {url}. For a new join link, run: swarm-root invite",
+    "root_address_changed": "The root is now at {url}",
     "store_uploaded": "Uploaded the stored results to {store}",
     "store_uploading": "Uploading the stored results to {store}",
     "vouchers_wait": "Vouchers for {payee} are delayed: {reason}",
@@ -55,11 +55,14 @@ SENTENCES: Final[Sentences] = {
 
 
 class RootDisplay:
-    """The live view of a root."""
+    """The live view of a root. ``locate`` adds the root's location to the commands in a text."""
 
-    def __init__(self, screen: Screen, *, clock: Callable[[], float] = time.monotonic) -> None:
+    def __init__(
+        self, screen: Screen, *, locate: Callable[[str], str] = str, clock: Callable[[], float] = time.monotonic
+    ) -> None:
         self._screen = screen
         self._clock = clock
+        self._locate = locate
         self._online: dict[WorkerRef, Worker] = {}
 
     def describe(self, event: Mapping[str, Any]) -> str | None:
@@ -74,7 +77,7 @@ class RootDisplay:
         say(f"The root is running at {info.door}")
         for label, description in info.components.describe():
             say(f"  {label:<10}{description}", wrap=False)
-        say("For a login link to its dashboard, run: swarm-root dashboard")
+        say(self._locate("For a login link to its dashboard, run: swarm-root dashboard"))
         say(f"The operator key is in {info.operator_key_file}")
         if login_note is not None:
             say(login_note[0].upper() + login_note[1:])

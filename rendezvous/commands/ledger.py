@@ -113,7 +113,7 @@ def restore(settings: RootSettings, file: Path) -> None:
         with lock:
             restore_ledger(engine, file)
     print_text(f"restored the ledger at {ledger_name} from {file}")
-    print_confirm_step(settings, engine)
+    print_confirm_step(settings)
 
 
 @contextlib.contextmanager

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import getpass
-import shlex
 import textwrap
 import time
 from collections.abc import Iterator, Mapping
@@ -16,6 +15,7 @@ import orjson
 from rendezvous.commands.access import confirm_access
 from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger, read_money
 from rendezvous.commands.help import Group
+from rendezvous.commands.location import add_location
 from rendezvous.policy.recovery import MAX_GRACE_S
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -60,14 +60,13 @@ def recovery(context: click.Context, settings: RootSettings, as_json: bool) -> N
     if as_json:
         click.echo(_format_json(report))
         return
-    steps = list(_list_next_steps(report))
     is_suspended = read_ledger(settings, lambda reader: reader.is_access_suspended())
     if is_suspended:
         click.echo("Keys and new work are suspended until you confirm them. Otherwise:")
-        steps.insert(0, ("To review and confirm access:", "confirm"))
     _print_report(report)
-    for purpose, command in steps:
-        click.echo(f"\n{textwrap.fill(purpose, _WIDTH)}\n  {_format_command(settings, command)}")
+    for purpose, subcommand in _list_next_steps(report, is_suspended=is_suspended):
+        command = add_location(settings, f"swarm-root recovery {subcommand}".rstrip())
+        click.echo(f"\n{textwrap.fill(purpose, _WIDTH)}\n  {command}")
 
 
 @recovery.command(
@@ -243,14 +242,16 @@ def _describe_locked(report: Report) -> Iterator[str]:
         yield from _list_payees(channels, "locked:")
 
 
-def _list_next_steps(report: Report) -> Iterator[tuple[str, str]]:
+def _list_next_steps(report: Report, *, is_suspended: bool) -> Iterator[tuple[str, str]]:
+    if is_suspended:
+        yield "To review and confirm access:", "confirm"
     if report.paid_work_waits and not report.is_chain_read:
         yield "Next, make sure that the root is running with --rpc and its wallet, and check again:", ""
     elif report.paid_work_waits and (report.awaited or report.stranded.count):
         yield "Next, start the missing workers, and paid work resumes by itself. To resume without them:", "resume"
     elif report.cost_wei:
         yield "Next, accept that cost:", "resume"
-    elif report.paid_work_waits or report.is_in_grace:
+    elif (report.paid_work_waits or report.is_in_grace) and not is_suspended:
         yield "The running root resumes by itself. To check again:", ""
     if report.unknown_wei:
         caveat = (
@@ -265,16 +266,6 @@ def _list_payees(amounts: Mapping[Address, Wei], verb: str) -> Iterator[str]:
         yield f"  {payee} {verb} {show_wei(amount_wei)}" if amount_wei else f"  {payee}"
     if len(largest) > _MAX_LISTED:
         yield f"  and {len(largest) - _MAX_LISTED} more; see --json"
-
-
-def _format_command(settings: RootSettings, command: str) -> str:
-    """Repeat the options that locate the ledger, without a database URL, which may contain a password."""
-    data = click.get_current_context().params["data"]
-    location = [
-        *([] if data is None else ["--data", str(data)]),
-        *(["--ledger", "YOUR_LEDGER_URL"] if settings.ledger else []),
-    ]
-    return shlex.join(["swarm-root", "recovery", *command.split(), *location])
 
 
 def _format_json(report: Report) -> str:

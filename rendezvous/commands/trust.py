@@ -8,6 +8,7 @@ import click
 
 from rendezvous.commands.base import apply, find_data_directory, options, print_text, read_ledger
 from rendezvous.commands.help import Group
+from rendezvous.commands.location import add_location, name_location
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.formatting.durations import age
@@ -54,10 +55,12 @@ def revoke_trust(settings: RootSettings, target: str, why: str) -> None:
     find_data_directory(settings)
     invite = apply(settings, RevokeTrust(target=target, who=OPERATOR, why=why))
     if invite is None:
+        hint = "see: swarm-root trust list\nto remove a --trusted-worker, restart the root without it"
         raise ConfigurationError(
-            "this ID or address has no trusted invite, or its invite is already revoked",
-            hint="see swarm-root trust list\nto remove a --trusted-worker, restart the root without it",
+            f"this ID or address has no trusted invite in {name_location(settings)}, or its invite is already revoked",
+            hint=add_location(settings, hint),
         )
-    print_text(f"revoked the trusted invite {invite.id}")
+    print_text(f"revoked the trusted invite {invite.id} in {name_location(settings)}")
     if invite.address is not None:
-        print_text(f"its worker is still a member; to remove it, run:\n  swarm-root keys revoke {invite.address}")
+        command = add_location(settings, f"swarm-root keys revoke {invite.address}")
+        print_text(f"its worker is still a member; to remove it, run:\n  {command}")

@@ -19,7 +19,7 @@ from typing import Final
 import orjson
 from sqlalchemy.engine import Engine
 
-from rendezvous.directory import LEDGER_COPY, SWARM_KEY, RootDirectory, find_directory
+from rendezvous.directory import LEDGER_COPY, REPLACED_FILE, SWARM_KEY, RootDirectory, find_directory
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.db.errors import name_of
 from rendezvous.ledger.db.migrate import migration_state
@@ -39,6 +39,8 @@ from swarm.storage.packs import PackDirectory
 _INCOMPLETE: Final = b""
 #: The file that holds the term and the last event ID of a backup's ledger, as JSON.
 _POSITION_FILE: Final = f"{LEDGER_COPY}.position"
+#: The file that holds the path of the data directory that was backed up.
+_SOURCE_FILE: Final = f"{LEDGER_COPY}.source"
 
 Batches = Iterable[Sequence[Cid]]
 #: A progress reporter like ``click.progressbar``, called with the batches and their number.
@@ -85,6 +87,7 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
         written, obsolete = _copy(directory.path, target, engine, progress)
         os.replace(snapshot, target / LEDGER_COPY)
         write_private(target / _POSITION_FILE, orjson.dumps(position))
+        write_private(target / _SOURCE_FILE, os.fsencode(directory.path.absolute()))
         if obsolete:
             # If the root has lost a block that a result still references, this is the last copy, so keep it. If the
             # references cannot be determined, keep everything.
@@ -161,6 +164,16 @@ def restore_all(
         _copy(backup, data, engine, progress)
         _mark_copy(find_directory(data).save_ledger(name_of(engine.url)), inspect=inspect)
         marker.unlink()
+    if not inspect:
+        _mark_replaced(backup, data)
+
+
+def _mark_replaced(backup: Path, data: Path) -> None:
+    """Point the original directory to the restored one, if it is on this machine and belongs to the same swarm."""
+    with suppress(OSError, ConfigurationError):
+        original = Path(os.fsdecode((backup / _SOURCE_FILE).read_bytes()))
+        if not original.samefile(data) and find_directory(original).seed == find_directory(data).seed:
+            write_private(original / REPLACED_FILE, os.fsencode(data.absolute()))
 
 
 def _build_markers(engine: Engine, *, inspect: bool) -> tuple[bytes, bytes]:

@@ -7,9 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
-from harness.scene import AWAIT_NOBODY, RootApi, Scene, noop, until
+from harness.scene import AWAIT_NOBODY, RootApi, Scene, command, noop, until
 from harness.sites import open_site, reply
+from harness.terminal import Terminal
 
 
 def swarm_root(*arguments: str | Path) -> str:
@@ -74,13 +76,20 @@ def test_a_restore_revives_nothing_until_the_operator_confirms(scene: Scene) -> 
 
     mallory = RootApi(second.url, key)
     operator = RootApi(second.url, swarm_root("keys", "add", "operator", "olga", "--data", data).strip())
-    assert [api.call("GET", "/v1/jobs").status for api in (mallory, second.api, operator)] == [403, 403, 200]
+    assert [api.call("GET", "/v1/jobs").status for api in (mallory, second.api, operator)] == [503, 503, 200]
+    refused = mallory.call("GET", "/v1/jobs")
+    assert (refused.code, str(data).encode() in refused.raw) == ("access_suspended", False)
+    (alert,) = (event for event in second.process.events("alert_began") if event["code"] == "access_suspended")
+    assert alert["hint"].endswith(f"swarm-root recovery confirm --data {data}")
+    assert str(data).encode() not in operator.call("GET", "/v1/alerts").raw
     assert operator.job(job)["counts"] == {"pending": 1}
     assert not any(worker.get("is_trusted") for worker in operator.workers())
     review = run("swarm-root", *confirm)
     assert review.returncode == 2  # it has no terminal to ask on
     assert f"Trusted workers:\n  {alice.address}\nMay send code:\n  mallory\n" in review.stdout
     assert "mallory (requester)" in review.stdout
+    assert f"Workers' keys:\n  {alice.address}\n" in review.stdout
+    assert f"  swarm-root keys revoke --data {data} NAME|ADDRESS\n" in review.stdout
 
     swarm_root("keys", "revoke", "mallory", "--data", data)
     assert "mallory" not in swarm_root(*confirm, "--yes", "--end-invites")
@@ -91,3 +100,48 @@ def test_a_restore_revives_nothing_until_the_operator_confirms(scene: Scene) -> 
     assert "the invite is unknown, expired or used up" in " ".join(late.stderr.split())
     mallory.close()
     operator.close()
+
+
+@pytest.mark.slow
+def test_a_running_crawl_and_a_new_worker_wait_for_the_confirmation(scene: Scene) -> None:
+    options = ("--p2p", "off", "--allow-private", "on")
+    data = scene.directory / "second-data"
+    with open_site({"/": reply(b"<h1>Tea</h1>")}) as site:
+        root = scene.root(*options)
+        crawl = scene.start("crawl", [*command("swarm"), "crawl", site.url, "--extract", "tea=h1::text"])
+        until(lambda: root.api.call("GET", "/v1/jobs").ok()["items"], "the job", guard=[crawl])
+        swarm_root("backup", scene.directory / "backup", "--data", root.data)
+        root.kill()
+        swarm_root("restore", scene.directory / "backup", "--data", data)
+        scene.root(*options, name="second", port=root.port, waits=AWAIT_NOBODY)
+        argv = [*command("swarm-worker"), root.join_link, *options, "--data", str(scene.directory / "late")]
+        worker = scene.start("late", argv)
+
+        until(lambda: "this key is suspended" in " ".join(crawl.tail().split()), "the reason", guard=[crawl])
+        until(lambda: worker.events("invite_suspended"), "the worker to wait", guard=[worker])
+        swarm_root("recovery", "confirm", "--yes", "--data", data)
+        assert crawl.wait(TEST_TIMEOUT_S) == 0
+
+
+@pytest.mark.slow
+def test_commands_refuse_a_directory_that_a_restore_has_replaced(tmp_path: Path) -> None:
+    old, new, backup = tmp_path / "old", tmp_path / "new", tmp_path / "backup"
+    swarm_root("init", "--data", old)
+    swarm_root("keys", "add", "requester", "bob", "--data", old)
+    swarm_root("backup", backup, "--data", old)
+    swarm_root("restore", backup, "--data", tmp_path / "copy", "--inspect")
+    swarm_root("code", "allow", "bob", "--data", old)
+    swarm_root("restore", backup, "--data", new)
+
+    for words in (("keys", "revoke", "bob"), ("recovery", "confirm", "--yes")):
+        refused = run("swarm-root", *words, "--data", str(old))
+        assert (refused.returncode, f"repeat the command with: --data {new}\n" in refused.stderr) == (2, True)
+    assert swarm_root("keys", "revoke", "bob", "--data", new) == f"keys revoked for bob in {new}: 1\n"
+    assert "resumes by itself" not in swarm_root("recovery", "--data", new)
+    with Terminal([*command("swarm-root"), "recovery", "confirm", "--data", str(new)]) as terminal:
+        terminal.type("n\n")
+        assert terminal.wait() != 0
+        assert terminal.lines[-1].endswith("nothing was changed")
+
+    new.rename(tmp_path / "abandoned")
+    swarm_root("keys", "revoke", "bob", "--data", old)

@@ -397,7 +397,7 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
         assert parse_join_link(running.ready["join_link"]).invite not in {None, link.invite}
 
         first = await run(tmp_path, "keys", "add", "requester", "carol", "--data", data)
-        assert first.err == "created a key for requester carol; it will not be shown again\n"
+        assert first.err == f"created a key for requester carol in {data}; it will not be shown again\n"
         second = await run(tmp_path, "keys", "add", "requester", "carol", "--allowance", "1eth", "--data", data)
         assert second.err.splitlines()[1:] == ["the previous key of requester carol is revoked"]
         key = second.out.strip()
@@ -406,7 +406,7 @@ async def test_invites_and_keys_can_be_managed_while_root_runs(tmp_path: Path) -
             assert response.status == 200
         assert "requester\tcarol\tactive" in (await run(tmp_path, "keys", "list", "--data", data)).out
         revoked = await run(tmp_path, "keys", "revoke", "carol", "--data", data)
-        assert (revoked.code, revoked.out) == (0, "keys revoked for carol: 1\n")
+        assert (revoked.code, revoked.out) == (0, f"keys revoked for carol in {data}: 1\n")
         async with asyncio.timeout(TEST_TIMEOUT_S):  # keys are cached for up to 5 s
             while True:
                 async with http.get(tasks, headers={"Authorization": f"Bearer {key}"}) as response:
