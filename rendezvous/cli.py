@@ -143,7 +143,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     name="run",
     option_sections=OPTION_SECTIONS,
     common_options="--share --bind --public-url --name --data --ledger --max-disk --retention --host-rate "
-    "--contact --allow-private",
+    "--contact --allow-private --ipfs",
     examples=[
         ("run a swarm on this machine only", "swarm-root run"),
         ("let invited machines on the local network join", "swarm-root run --share"),

@@ -146,18 +146,23 @@ def _search_assignments(data: bytes) -> Iterator[str]:
 def _is_secret_value(name: str, value: str, *, is_parameter: bool) -> bool:
     if name.lower() == "authorization":
         return re.fullmatch(r"(?i)(basic|token) [\w+/.=-]{8,}", value) is not None or is_random(value)
-    if name.lower().endswith("key") and _KEY_LABEL.fullmatch(value):
-        return False
     if name.lower() == "key":
         return is_parameter and is_random(value)
-    if _COLUMN_NAME.fullmatch(name) and not is_parameter and not is_random(_HEXADECIMAL.sub("", value)):
-        return False
-    if name.lower().endswith("token") and not _fits_token(name, value):
+    if _is_ordinary_data(name, value, is_parameter=is_parameter):
         return False
     is_passphrase = re.fullmatch("[a-z ]+", value) and name.lower().startswith("pass") and "pass" not in value
     if " " in value and not (is_passphrase or name.lower() == "cookie"):
         return False
     return is_likely_secret(name, value)
+
+
+def _is_ordinary_data(name: str, value: str, *, is_parameter: bool) -> bool:
+    """Return whether a value is a label, a digest or a word, although its name could be a secret's."""
+    if name.lower().endswith("key") and _KEY_LABEL.fullmatch(value):
+        return True
+    if _COLUMN_NAME.fullmatch(name) and not is_parameter:
+        return not is_random(_HEXADECIMAL.sub("", value))
+    return name.lower().endswith("token") and not _fits_token(name, value)
 
 
 def _fits_token(name: str, value: str) -> bool:
