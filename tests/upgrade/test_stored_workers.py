@@ -7,7 +7,6 @@ import pytest
 from harness.payments import REWARD
 from harness.preloaded import run
 from harness.scene import until
-from tests.upgrade.snapshot import check_response
 from tests.upgrade.store_crawls import ROOT_OPTIONS
 from tests.upgrade.store_functions import find_job
 from tests.upgrade.store_workers import ALICE_OPTIONS, CREDIT, PAID_TASKS, Shop, read_credit
@@ -17,11 +16,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-workers")]
 
 
 def check_credit(root):
-    check_response(read_credit(root), json.loads((root.scene.directory / CREDIT).read_text()))
+    """Compare the public totals, because the list of workers omits those that have been absent for an hour."""
+    recorded = json.loads((root.scene.directory / CREDIT).read_text())
+    alice, bob = recorded["alice"], recorded["bob"]
     contributors = root.api.call("GET", "/status.json").ok()["contributors"]
-    # Bob's name is hidden. Each of Alice's tasks took a second.
-    totals = [(one.get("name"), one["tasks"], int(one["time_s"])) for one in contributors]
-    assert totals == [("Ada's lab", PAID_TASKS, PAID_TASKS), (None, 1, 0)]
+    totals = [(one.get("name"), one["tasks"], one["time_s"]) for one in contributors]
+    assert totals == [("Ada's lab", PAID_TASKS, alice["time_s"]), (None, 1, bob["time_s"])]  # Bob's name is hidden
 
 
 def check_delivery(root):

@@ -19,6 +19,7 @@ from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.money.reader import MoneyReader
 from swarm.errors import ConfigurationError, RpcError
 from swarm.model import Settle
 from tests.rendezvous.chain.test_reconciler import ROOT, run_one, submit_one
@@ -146,7 +147,7 @@ async def test_idle_root_notices_a_reorg_of_a_final_transaction(root: Root) -> N
     assert root.chain.ether(ROOT) == wallet_wei
     await root.run(61, mining=False)
 
-    (transaction,) = await root.ledger.read(lambda reader: reader.book(ROOT, now=0.0).transactions)
+    (transaction,) = await root.ledger.read(lambda reader: MoneyReader(reader).backlog(ROOT, now=0.0).transactions)
     assert transaction.mined_hash == root.chain.blocks[1].hash
 
 

@@ -16,6 +16,7 @@ from eth_account import Account
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.hardhat import Chain, Hardhat
+from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.money.reader import MoneyReader
 from rendezvous.money.recovery.report import ResumePaidWork
 from swarm.content.cid import parse_cid
@@ -266,6 +267,8 @@ async def test_restored_root_adopts_voucher_from_worker(chain: Chain, options: d
             alice = await api.worker("alice")
             await alice.poll(voucher=presented, vouchers_seen={payer: last["cumulative_wei"]})
             assert await ledger.read(lambda reader: MoneyReader(reader).recovery_state().cause) == "voucher"
+            await ledger.call(ConfirmAccess(who="operator"))
+            api.server.keys.clear_cache()
             assert await ledger.call(ResumePaidWork(who="operator", max_wei=10**18)) is None
             (task,) = (await submit(api, 1))["tasks"]
             (grant,) = await claim(alice, offers=[task["id"]])  # by ID, because of the grace period

@@ -67,7 +67,7 @@ import logging, sys
 import click, structlog
 from rich.console import Console
 from rich.live import Live
-from swarm import logs
+from swarm.process import logs
 from swarm.cli.output import show_live
 from swarm.cli.tables import print_table
 from swarm.process.fast_import import configure_process

@@ -111,9 +111,9 @@ async def test_discover_option_lists_local_swarms(capsys: pytest.CaptureFixture[
     prices = Advertised(name="prices\x1b[2J", key_id=KEY, port=8765, url="https://prices.example")
     elsewhere = Advertised(name="elsewhere", key_id=KEY, port=8765, url="http://127.0.0.1:8765")
     async with (
-        open_peer(lan_config("pages", door=pages)),
-        open_peer(lan_config("prices", door=prices, rendezvous_tag="/swarm/other")),
-        open_peer(lan_config("elsewhere", door=elsewhere)),
+        open_peer(lan_config("pages", advertisement=pages)),
+        open_peer(lan_config("prices", advertisement=prices, rendezvous_tag="/swarm/other")),
+        open_peer(lan_config("elsewhere", advertisement=elsewhere)),
         open_peer(lan_config("a worker")),
     ):
         lines: list[str] = []
