@@ -123,11 +123,15 @@ def test_the_command_that_shares_a_hidden_setting_keeps_the_other_files(caller, 
     assert run(caller, read_advice(first), **variables).stdout == "setting 2line 1 helped\n"
 
 
-def test_one_command_shares_a_listed_directory(caller):
+def test_the_advice_shares_a_listed_directory_and_then_its_withheld_file(caller):
     first = run(caller, "swarm python --on box --read data paced.py listing")
     assert first.stdout == "listing True stayed\n"
 
-    assert run(caller, read_advice(first)).stdout == "listing True helped\n"
+    second = run(caller, read_advice(first))
+    assert second.stdout == "listing True stayed\n"  # on the host, the listing would lack that file
+    assert "example.py: it has a value for passwd" in second.stderr
+
+    assert run(caller, read_advice(second)).stdout == "listing True helped\n"
 
 
 def test_a_program_with_one_call_for_each_process_is_told_how_to_use_a_larger_host(lab, caller):

@@ -164,6 +164,8 @@ KNOWN_WRITES = [
 
 @pytest.mark.slow
 def test_only_a_call_with_a_command_or_an_unknown_write_may_have_other_outputs(record):
+    # Reading a library from the disk is a major fault, which looks like a new mapping. This puts them in the cache.
+    subprocess.run([sys.executable, "-c", "import joblib"], check=True)
     unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
     unknown.append("save('hidden_by_size'); open('sparse', 'w').truncate(9)")
     calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
