@@ -155,6 +155,8 @@ def test_the_traffic_cap_holds_in_both_directions(lab, request, arguments, min_s
 
         def matches_proxy():
             status = json.loads(control(worker, "status", "--json"))
+            if status["bytes_received"] is None:  # the worker has saved only its first status
+                return False
             counted = [status["bytes_received"] + status["bytes_sent"], status["month_bytes"]]
             return not status["tasks_running"] and counted == pytest.approx([sum(proxy.sizes)] * 2, rel=0.05)
 
