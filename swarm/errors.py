@@ -249,5 +249,9 @@ class ConfigurationError(SwarmError):
     """A setting, argument or local file is invalid."""
 
 
+class GapError(ConfigurationError):
+    """A call cannot run on this machine, and its worker lacks something that could change its result."""
+
+
 class DirectoryLocked(ConfigurationError):
     """Another process is using the data directory."""

@@ -34,6 +34,7 @@ class Options:
     with_local: bool | None = None
     places: tuple[Place, ...] = ()
     grants: tuple[str, ...] = ()
+    accepts_gaps: bool = False
 
 
 def parse_options(**options: Any) -> Options:
@@ -59,6 +60,7 @@ def _parse(
     with_local: bool | None = None,
     on: Iterable[str] | None = None,
     grant: Iterable[str] = (),
+    accept_gaps: bool = False,
 ) -> Options:
     variables = (env,) if isinstance(env, str) else tuple(env)
     if isinstance(env, dict) or any("=" in variable for variable in variables):
@@ -81,7 +83,9 @@ def _parse(
     grants = (grant,) if isinstance(grant, str) else tuple(grant)
     places = _choose_places(on, grants, needs_login=needs_login)
     with_local = resolve_with_local(with_local, places)
-    return Options(job, client, variables, trust_results, paths, resume, read_only, with_local, places, grants)
+    return Options(
+        job, client, variables, trust_results, paths, resume, read_only, with_local, places, grants, accept_gaps
+    )
 
 
 def _choose_places(on: Iterable[str] | None, grants: tuple[str, ...], *, needs_login: bool) -> tuple[Place, ...]:

@@ -41,6 +41,9 @@ OPTIONS: Final = {
         "with_local", "Run calls on this machine too, starting at once. Workers help when that saves time."
     ),
     "--no-local": Option("no_local", "Do not move a call to this machine if workers cannot serve it."),
+    "--accept-gaps": Option(
+        "accept_gaps", "Use a worker's result even if the call has missed a file, a variable or the network."
+    ),
     "--read": Option("read", "Let calls only read this directory or file. Repeatable.", "PATH", is_repeatable=True),
     "--files": Option(
         "files", "Let calls read and write this directory or file. Repeatable.", "PATH", is_repeatable=True
