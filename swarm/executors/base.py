@@ -110,6 +110,7 @@ class Tools:
         store_file: Like ``store``, for a file of up to 8 GB, in constant memory. Raises ``TaskFailed``.
         open_directory: Like ``open_input``, for an input that is a directory.
         read_input: Returns the content of an input that is one raw block, without caching it.
+        fence: The number of the task's lease. No other lease from the same root has it.
     """
 
     fetch: Callable[[str], Awaitable[Capture]]
@@ -127,6 +128,7 @@ class Tools:
     store_file: Callable[..., Awaitable[ContentRef]] = attrs.field()
     open_directory: OpenInput = reject_input
     read_input: Callable[[ContentRef], Awaitable[bytes]] | None = None
+    fence: int = 0
 
     @store_all.default
     def _default_store_all(self) -> Callable[..., Awaitable[Sequence[ContentRef]]]:

@@ -35,7 +35,7 @@ RENEW_SIGNAL: Final = signal.SIGUSR2
 #: The packages that a keeper imports once a job has. Others may open connections, or seed generators of their own.
 WARM_PACKAGES: Final = frozenset({"joblib", "numpy", "pandas", "scipy", "sklearn"})
 #: The first process of a sandbox is bubblewrap's own.
-_KEEPER_PID: Final = 2
+_INIT_PID: Final = 1
 _SCRATCH: Final = ("/tmp", "/dev/shm")  # noqa: S108 -- each sandbox has its own
 _MAX_NOTE_BYTES: Final = 4_000_000
 
@@ -48,7 +48,7 @@ def fork_for_each_job(connection: int, view: View | None, niceness: int) -> None
         view: The sandbox's files, if they have the caller's layout.
         niceness: That of the session, which a keeper must set without the thread of ``lower_priority``.
     """
-    if os.getpid() != _KEEPER_PID or not is_fork_safe():
+    if os.getppid() != _INIT_PID or not is_fork_safe():
         lower_priority(niceness)
         return
     imports = _Imports(view)

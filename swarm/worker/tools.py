@@ -160,6 +160,7 @@ def tools_for(
             store=partial(store, grant.fence),
             store_all=partial(store_all, grant.fence),
             worker=worker,
+            fence=grant.fence,
             open_writer=partial(storage.open_writer, grant.fence, check_size),
             open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
             open_directory=reject_input if inputs is None else partial(inputs.open, grant.task, is_directory=True),

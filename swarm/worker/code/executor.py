@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack, suppress
 from functools import partial
@@ -169,7 +170,7 @@ class CodeExecutor(FunctionExecutor):
         self._preparations.unstarted.pop(task.id, None)
         if self._program is not None:
             owner = f"{task.job} {code.bundle.cid}"
-            start = partial(self._start_child, call, None, None, tools)
+            start = partial(self._start_child, call, task, None, None, tools)
             return Needs(function=call.function, resources=call.resources, owner=owner, start_guest=start)
         installed = await self._open_installed(code, str(task.code_sender), tools, held)
         snapshot = None
@@ -192,7 +193,7 @@ class CodeExecutor(FunctionExecutor):
             function=call.function,
             resources=call.resources,
             owner=f"{task.job} {setup}",
-            start_guest=partial(self._start_child, call, environment, snapshot, tools),
+            start_guest=partial(self._start_child, call, task, environment, snapshot, tools),
             reuse_key=reuse_key,
         )
 
@@ -249,9 +250,10 @@ class CodeExecutor(FunctionExecutor):
         self._plans[key] = plan
         return environment
 
-    async def _start_child(
+    async def _start_child(  # noqa: PLR0917 -- its callers bind all but the last
         self,
         call: Call,
+        task: TaskBody,
         environment: Environment | None,
         snapshot: Path | None,
         tools: Tools,
@@ -268,8 +270,10 @@ class CodeExecutor(FunctionExecutor):
         if layout is not None and self._fetcher is None:
             layout = msgspec.structs.replace(layout, offered=())
         capture = RelayCapture() if call.relays_output else None
+        pid_seed = zlib.crc32(task.job.encode()) + tools.fence  # a new root repeats the fences of an earlier one
+        variables = {**owners, **variables}
         try:
-            child = await self._create_child(directory, layout, environment, snapshot, {**owners, **variables}, capture)
+            child = await self._create_child(directory, layout, environment, snapshot, variables, capture, pid_seed)
         except BaseException:
             delete_tree(directory)
             raise
@@ -298,6 +302,7 @@ class CodeExecutor(FunctionExecutor):
         snapshot: Path | None,
         variables: Mapping[str, str],
         capture: RelayCapture | None,
+        pid_seed: int,
     ) -> GuestProcess:
         if self._program is not None and layout is not None:
             return InPlaceProcess(self._program, layout, directory, variables, capture)
@@ -308,7 +313,9 @@ class CodeExecutor(FunctionExecutor):
         if layout is not None and LAYOUT_LABEL in self.family.labels:
             layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
         if self._sandbox is not None:
-            return SandboxedProcess(self._sandbox, directory, environment, variables, capture, layers=layers)
+            return SandboxedProcess(
+                self._sandbox, directory, environment, variables, capture, layers=layers, pid_seed=pid_seed
+            )
         if layers is not None:
             variables = {**variables, **link_layers(layers)}
         return GuestProcess(directory, environment, variables, capture)

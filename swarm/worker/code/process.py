@@ -199,7 +199,9 @@ class SandboxedProcess(GuestProcess):
         capture: RelayCapture | None,
         *,
         layers: Layers | None = None,
+        pid_seed: int = 0,
     ) -> None:
+        self._pid_seed: Final = pid_seed
         self._sandbox: Final = sandbox
         self._layers: Final = layers
         self._has_installation: Final = environment.installed is not None
@@ -215,7 +217,9 @@ class SandboxedProcess(GuestProcess):
         runtime = list_runtime() if environment.runtime is None else list(environment.runtime.iterdir())
         mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
         installed = [] if environment.installed is None else environment.installed.list_mounts()
-        command = self._sandbox.build_command(environment.python, runtime, mounts, self._layers, installed=installed)
+        command = self._sandbox.build_command(
+            environment.python, runtime, mounts, self._layers, installed=installed, pid_seed=self._pid_seed
+        )
         python = ENVIRONMENT / "bin" / "python"
         if environment.installed is None:
             command.append(str(python))

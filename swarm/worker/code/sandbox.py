@@ -47,6 +47,7 @@ _NETWORK_PATHS: Final = (
     *("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf", "/etc/services"),
     *("/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/cert.pem", "/etc/ssl/certs"),
 )
+_LAUNCHER: Final = (BASE_PYTHON.executable, "-I", "-S", str(Path(__file__).with_name("process_ids.py")))
 _ISOLATION: Final = (
     *("--unshare-all", "--unshare-user", "--disable-userns", "--cap-drop", "ALL"),
     *("--die-with-parent", "--new-session", "--hostname", "sandbox", "--proc", "/proc", "--dev", "/dev"),
@@ -146,6 +147,7 @@ class Sandbox:
         layers: Layers | None = None,
         *,
         installed: Sequence[tuple[Path, PurePosixPath]] = (),
+        pid_seed: int = 0,
     ) -> list[str]:
         """Return the arguments that precede a command.
 
@@ -155,8 +157,9 @@ class Sandbox:
             mounts: Further read-only directories.
             layers: By default, the root directory is read-only.
             installed: The caller's directories, which may have links. They hide the worker's own.
+            pid_seed: Sandboxes with different seeds get different process IDs.
         """
-        command = [*self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
+        command = [*_LAUNCHER, str(pid_seed), *self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
         for name in OWN_DIRECTORIES.values():
             command += ["--dir", str(SCRATCH[0] / name)]
         claimed = [*(layers.claimed if layers else ()), *(str(target) for _, target in installed)]
