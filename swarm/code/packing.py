@@ -159,6 +159,8 @@ class Project:
             target = directory / CODE_DIRECTORY / path
             target.parent.mkdir(parents=True, exist_ok=True)
             target.write_bytes(content)
+            if os.access(self.files[path], os.X_OK):
+                target.chmod(0o755)
 
 
 def collect_project(

@@ -191,6 +191,42 @@ def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
     assert "globals:\n  settings.LOWER\n  job.OPTIONS\nWorkers" in done.stderr
 
 
+def test_processes_have_distinct_ids_that_the_system_knows(lab, tmp_path):
+    job = """
+        import os, swarm
+
+        def identify(_):
+            return os.getpid(), int(os.readlink("/proc/self"))
+
+        if __name__ == "__main__":
+            with swarm.Pool(max_tasks_per_child=1) as pool:
+                print(len({pid for pid, known in pool.map(identify, range(4)) if pid == known}))
+    """
+    write_files(tmp_path, {"job.py": textwrap.dedent(job)})
+    done = lab.run_program(tmp_path / "job.py")
+    assert done.stdout == "4\n", done.stderr
+
+
+def test_an_uploaded_program_stays_executable(lab, tmp_path):
+    job = """
+        import os, subprocess, swarm
+        from pathlib import Path
+
+        def run(file, directory, data):
+            programs = (file, directory / "greet", "bin/greet")
+            return [subprocess.check_output([one], text=True) for one in programs], os.access(data, os.X_OK)
+
+        if __name__ == "__main__":
+            here = Path(__file__).parent
+            with swarm.Pool(include=[here / "bin/greet"]) as pool:
+                print(pool.submit(run, *(pool.put(here / name) for name in ("bin/greet", "bin", "data"))).result())
+    """
+    write_files(tmp_path, {"job.py": textwrap.dedent(job), "bin/greet": "#!/bin/sh\nprintf hello", "data": "1"})
+    (tmp_path / "bin/greet").chmod(0o755)
+    done = lab.run_program(tmp_path / "job.py")
+    assert done.stdout == "(['hello', 'hello', 'hello'], False)\n", done.stderr
+
+
 def test_errors_of_code_that_expects_its_own_machine_have_a_remedy(pool, functions, capsys):
     assert "swarm.File" in failure(pool.submit(functions.write, "out.txt")).__notes__[0]
     temporary = Path(result(pool.submit(functions.get_variable, "TMPDIR")), "out.txt")

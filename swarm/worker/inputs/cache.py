@@ -50,6 +50,8 @@ INPUT_MODIFIED: Final = "input_modified"
 BUSY_WAIT_S: Final = 2.0
 #: It bounds the memory and the inodes that small inputs take.
 MAX_ENTRIES: Final = 10_000
+#: Scripts, ELF and two forms of Mach-O. Uploads with the same content share a file, so the content sets its mode.
+_PROGRAM_PREFIXES: Final = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
 _WORKSPACE_PREFIX: Final = "work-"
 
 #: A file's inode, size and modification time.
@@ -431,7 +433,9 @@ async def _complete(entry: _Entry, source: RootSource, download: Download) -> No
         await file.check()
     if file.missing:
         await download(file, source)
-    entry.data.chmod(0o400)
+    with entry.data.open("rb") as data:
+        is_program = data.read(4).startswith(_PROGRAM_PREFIXES)
+    entry.data.chmod(0o500 if is_program else 0o400)
     backdate(entry.data)
     entry.stamp = _read_stamp(entry.data)
 
