@@ -160,7 +160,6 @@ class JsonConverter:
     """
 
     def __init__(self, files: list[InputFile] | None, *, max_bytes: int, keeps_tuples: bool = False) -> None:
-        self.has_changed_tuples = False
         self._files = files
         self._free_bytes = max_bytes
         self._keeps_tuples = keeps_tuples
@@ -198,7 +197,6 @@ class JsonConverter:
         if type(value) is tuple:
             if self._keeps_tuples:
                 raise Rejection("is a tuple, which would arrive as a list", "convert it with list()")
-            self.has_changed_tuples = True
             value = list(value)
         if self._count_if_plain(value):
             return value

@@ -147,7 +147,7 @@ class UrlOutcome(Response, frozen=True):
     losses: Annotated[dict[Label, Count], Meta(max_length=16)] = {}
     #: What a call printed, if the worker's owner allows it to be sent.
     output: Annotated[str, Meta(max_length=MAX_OUTPUT_CHARS)] = ""
-    #: A tuple in a call's return value was converted to a list.
+    #: Only stored results have this. A tuple in a call's return value was converted to a list.
     has_changed_tuples: bool = False
     #: The modules and packages that differ between a call's worker and its caller.
     differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()

@@ -225,7 +225,7 @@ class _Runner:
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
-        return Response(files=files, has_changed_tuples=encoded.has_changed_tuples, undone=undone), encoded.data
+        return Response(files=files, undone=undone), encoded.data
 
     def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
         paths = {file: Path(os.fsdecode(path)) for file, path in request.files}

@@ -44,7 +44,7 @@ class Definition:
     timeout_s: float
     attempts: int | None
     is_deterministic: bool = False
-    keeps_tuples: bool | None = True
+    keeps_tuples: bool = True
     resources: Resources | None = None
     declared_in: Mapping[str, Any] | None = attrs.field(default=None, eq=False, repr=False)
 
@@ -86,7 +86,7 @@ def task(
     attempts: int | None = ...,
     version: str | None = ...,
     deterministic: bool = ...,
-    keep_tuples: bool | None = ...,
+    keep_tuples: bool = ...,
     cores: int | None = ...,
     memory: str | int | None = ...,
     gpus: int | None = ...,
@@ -101,7 +101,7 @@ def task(
     attempts: int | None = None,
     version: str | None = None,
     deterministic: bool = False,
-    keep_tuples: bool | None = None,
+    keep_tuples: bool = True,
     cores: int | None = None,
     memory: str | int | None = None,
     gpus: int | None = None,
@@ -118,8 +118,7 @@ def task(
         version: Calls run only on workers that have this version of the function. The default is a digest of its
             module's source. It applies only to workers with ``--tasks``.
         deterministic: Equal arguments give exactly equal results on every machine. Spot checks require this.
-        keep_tuples: Deliver the tuples in its arguments and result as tuples. Otherwise, they arrive as lists. By
-            default, the pool warns the first time that happens.
+        keep_tuples: If false, the tuples in its arguments and result arrive as lists.
         cores: The number of cores that each call reserves, and of threads that its numeric libraries start. The
             default is one.
         memory: The memory that each call reserves, such as ``"8GB"``. It decides where calls run, and is not a limit.

@@ -135,7 +135,6 @@ class FunctionExecutor:
             attachments=attachments,
             output=output,
             undone=undone,
-            has_changed_tuples=response.has_changed_tuples,
             differences=differences,
             environment=response.environment,
         )

@@ -93,7 +93,6 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     traceback: str = ""
     #: The paths of the files in the result.
     files: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=MAX_FILES)] = ()
-    has_changed_tuples: bool = False
     undone: frozenset[Undone] = frozenset()
     stamps: dict[str, str] = {}
     environment: EnvironmentReport | None = None

@@ -163,6 +163,11 @@ def _define(function: Callable[..., Any]) -> Definition:
             f"workers cannot import {name}(), because it is not at the top level of its module",
             hint="move it out of the enclosing function or class; if it is a decorator's wrapper, use functools.wraps",
         )
+    if not _is_importable(definition):
+        raise ConfigurationError(
+            f"workers cannot import {definition.name}(), because that name now refers to something else",
+            hint="give each function its own name, and do not assign to that name again",
+        )
     return definition
 
 

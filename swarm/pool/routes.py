@@ -30,10 +30,6 @@ from swarm.pool.log import POOL_LOG
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
 
-_TUPLE_WARNING: Final = (
-    "A tuple that %s() takes or returns arrives as a list.\n"
-    "To keep tuples, use @swarm.task(keep_tuples=True).\nTo keep lists, use keep_tuples=False."
-)
 _TIMEOUT_WARNING: Final = (
     "%s() raised TimeoutError, which looks like a timeout of result().\n"
     "If you poll with `except TimeoutError`, catch swarm.TaskError first."
@@ -63,8 +59,6 @@ class Route:
     kind: str = attrs.field(default=attrs.Factory(lambda route: name_kind(route.name), takes_self=True))
     is_task: bool
     codec: Codec = attrs.field(factory=Codec)
-    #: Its tuples become lists, and its author has not chosen that.
-    warns_of_tuples: bool = False
     local: LocalCall | None = None
     code: SentCode | None = None
     #: The labels that workers need beside those of the pool.
@@ -79,16 +73,13 @@ class Route:
     def for_function(cls, definition: Definition, **fields: Any) -> Self:
         classes = find_classes(definition.function, with_module=not (cls.is_offered and definition.is_task))
         codec = Codec(classes=classes, keeps_tuples=bool(definition.keeps_tuples))
-        warns = definition.keeps_tuples is None
-        return cls(name=definition.name, is_task=definition.is_task, codec=codec, warns_of_tuples=warns, **fields)
+        return cls(name=definition.name, is_task=definition.is_task, codec=codec, **fields)
 
     def get_attempts(self, definition: Definition) -> int | None:
         return definition.attempts if self.is_task else self.plain_attempts
 
     def encode_arguments(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Encoded:
-        arguments = self.codec.encode_arguments(self.name, args, kwargs, Encoding.JSON_IF_SMALL)
-        self._report_tuples(arguments)
-        return arguments
+        return self.codec.encode_arguments(self.name, args, kwargs, Encoding.JSON_IF_SMALL)
 
     def refresh(self) -> Self:
         """Return the route that a call takes if it is sent now."""
@@ -146,13 +137,8 @@ class Route:
             raise MalformedInput(result.problem or "it is not a single record")
         outcome = result.manifest.outcomes[0]
         _print_output(outcome.output, result.manifest.worker)
-        self._report_tuples(outcome)
         self._report_undone(outcome.undone)
         return self.codec.decode_result(result.raw_record, partial(_open_file, outcome, stream))
-
-    def _report_tuples(self, values: Encoded | UrlOutcome) -> None:
-        if values.has_changed_tuples and self.warns_of_tuples:
-            _warn_once(_TUPLE_WARNING, self.name)
 
     def _report_undone(self, effects: Sequence[str]) -> None:
         for effect in effects:

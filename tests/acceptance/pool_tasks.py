@@ -107,7 +107,7 @@ class BadOrder(LookupError):
     password = None
 
 
-@swarm.task(keep_tuples=True)
+@swarm.task
 def double(sample: Sample) -> Sample:
     return Sample(sample.shape, 2 * sample.values)
 

@@ -105,10 +105,9 @@ def test_arrays_and_annotated_classes_arrive_unchanged(pool):
         assert np.array_equal(doubled.values, np.arange(0, 2 * size, 2))
 
 
-def test_tuple_that_becomes_a_list_is_reported_once(pool, caplog):
-    assert [result(pool.submit(tasks.make_pair)) for _ in range(2)] == [[1, 2]] * 2
-    (message,) = caplog.messages
-    assert "@swarm.task(keep_tuples=True)" in message
+def test_tuples_stay_tuples(pool):
+    assert result(pool.submit(tasks.make_pair)) == (1, 2)
+    assert result(pool.submit(tasks.echo, (1, [(2,)]), key=(3,))) == [[(1, [(2,)])], {"key": (3,)}]
 
 
 @pytest.mark.parametrize("function", [tasks.enter, tasks.enter_and_fail])

@@ -48,8 +48,6 @@ class Encoded:
     files: tuple[Path, ...] = ()
     #: The first few paths.
     paths: tuple[PurePath, ...] = ()
-    #: A plain tuple became a list.
-    has_changed_tuples: bool = False
     #: The start and end of each large part of the data that other calls may have too.
     parts: tuple[tuple[int, int], ...] = ()
 
@@ -162,12 +160,7 @@ class Codec:
             size_bytes = len(data)
         if size_bytes > max_bytes:
             raise TooLarge
-        return Encoded(
-            data=data,
-            is_binary=False,
-            inputs=tuple(dict.fromkeys(inputs)),
-            has_changed_tuples=converter.has_changed_tuples,
-        )
+        return Encoded(data=data, is_binary=False, inputs=tuple(dict.fromkeys(inputs)))
 
     def _encode_binary(self, values: _Values) -> Encoded:
         def locate(rejection: Rejection, index: int) -> None:
@@ -186,7 +179,6 @@ class Codec:
             inputs=tuple(dict.fromkeys(encoder.inputs)),
             files=tuple(encoder.files),
             paths=tuple(encoder.paths),
-            has_changed_tuples=encoder.has_changed_tuples,
             parts=encoder.list_parts() if len(data) > MAX_INLINE_BYTES else (),
         )
 

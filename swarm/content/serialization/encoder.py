@@ -48,14 +48,12 @@ class Encoder:
         inputs: The handles of uploaded files among the arguments.
         files: The index of each file in the result.
         paths: The first few paths.
-        has_changed_tuples: A tuple was written as a list.
     """
 
     def __init__(self, classes: Mapping[str, type], *, keeps_tuples: bool, is_result: bool, sorts_sets: bool) -> None:
         self.inputs: list[InputFile] = []
         self.files: dict[Path, int] = {}
         self.paths: list[PurePath] = []
-        self.has_changed_tuples = False
         self._keys = {kind: key for key, kind in classes.items()}
         self._keeps_tuples = keeps_tuples
         self._is_result = is_result
@@ -150,10 +148,7 @@ class Encoder:
         changes_tuples = kind is tuple and not keeps_tuples
         items = ["list" if changes_tuples else kind.__name__, width, ROW_PADDING * len(rows)]
         items.extend(chain.from_iterable(parts))
-        if width == 0 or not self._write_if_flat(ROWS_TAG, items, set(map(type, items))):
-            return False
-        self.has_changed_tuples |= changes_tuples
-        return True
+        return width > 0 and self._write_if_flat(ROWS_TAG, items, set(map(type, items)))
 
     def _check_room(self, scalars: Sequence[object], *, has_text: bool) -> None:
         """Reject a node before it is serialized, because many items may refer to one long string."""
@@ -169,8 +164,6 @@ class Encoder:
         if keeps_tuples:
             self._write_node(type(value).__name__, value, depth, locate=Rejection.add_key)
             return
-        if type(value) is tuple:
-            self.has_changed_tuples = True
         self._write_node("list", value, depth, keep_before=0, locate=Rejection.add_key)
 
     def _write_mapping(self, value: dict[Any, Any], depth: int, keeps_tuples: bool) -> None:

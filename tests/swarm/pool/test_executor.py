@@ -642,3 +642,10 @@ def test_rebuilt_error_is_safe_to_print(pool, client, name):
     assert "\x1b" not in "".join(traceback.format_exception(error))
     assert not hasattr(error, "missing")
     assert "this" not in sys.modules
+
+
+def test_task_whose_name_refers_to_another_function_is_rejected(client, monkeypatch):
+    original = identity
+    monkeypatch.setitem(globals(), "identity", functools.wraps(original)(lambda value: 2 * original(value)))
+    with swarm.Pool(client=client) as pool, pytest.raises(ConfigurationError, match="now refers to something else"):
+        pool.submit(original, 1)

@@ -23,7 +23,7 @@ def echo(*args, **kwargs):
     return [list(args), kwargs]
 
 
-@swarm.task
+@swarm.task(keep_tuples=False)
 def split(amount):
     return divmod(amount, 100)
 

@@ -150,7 +150,6 @@ def test_tuples_become_lists_on_request(value, expected):
     codec = Codec(classes=CODEC.classes, keeps_tuples=False)
     encoded = codec.encode_result(value, Encoding.JSON_IF_SMALL)
     assert_same(codec.decode_result(encoded.data), expected)
-    assert encoded.has_changed_tuples == (value != expected)
 
 
 @pytest.mark.parametrize(
