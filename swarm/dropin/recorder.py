@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import functools
 import hashlib
+import itertools
 import os
 import sys
 import time
@@ -13,6 +14,7 @@ from types import SimpleNamespace
 from typing import Final
 
 from swarm.content.environment import EnvironmentReport
+from swarm.content.layout import find_root
 from swarm.dropin.calls import Call
 from swarm.dropin.encoding.pickling import remove_volatile
 from swarm.dropin.files.tracking import LOCK, Tracker
@@ -21,18 +23,15 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.digests import select_hash
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
-from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey, is_own_task
+from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey
 from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
-from swarm.formatting.counts import format_list, list_names, number_of
+from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
-from swarm.formatting.terminal import escape_line
 
 #: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
 _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16
-_MAX_UNSEEN: Final = 20
 UNCHECKED_CHUNK: Final = "their chunk shares an object that an older version of task-swarm did not check for changes"
-_REPEAT_HINT: Final = "If that could affect the results, run the program without --resume."
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(
@@ -43,7 +42,6 @@ _program: Final = SimpleNamespace(
     valid=0,
     reused=0,
     is_explained=False,
-    local_runs=set(),
     announced_count=None,
 )
 #: What has made calls run again, with the first such function, and the changes that have been announced.
@@ -225,7 +223,6 @@ class Recorder:
             changes = {attempt: self._find_change(attempt) for attempt in reversed(attempts)}
             valid = [attempt for attempt, change in changes.items() if change is None]
             _program.valid += bool(valid)
-            _program.local_runs.update(one.run for one in valid[:1] if self.runs.local_tasks.has_task(one.task))
             if not valid:
                 _causes.setdefault(str(changes[attempts[-1]]), call.context.name)
             elif self._position is not None:
@@ -281,18 +278,19 @@ class Recorder:
                 local_tasks.has_author,
             )
             name = self.runs.history.find_change(attempt.position, keys, exemptions)
-        elif name is None and is_own_task(attempt.task):
-            name = _find_offered_change(self.runs, attempt.run)
+        if name is None and local_tasks.has_task(attempt.task) and not local_tasks.reuses_unverified:
+            name = _find_unattributed_change(self.runs, attempt.run)
         return None if name is None else _note_change(name)
 
 
 @functools.cache
-def _find_offered_change(runs: Runs, run: int) -> bytes | None:
-    """Return a changed file that compiled code may have read here. With added hosts, the offered paths are shared."""
-    if not runs.had_added_hosts:
-        return None
-    offer = load("swarm.dropin.files.offer").build_offer(os.getcwd())
-    return min(runs.list_unrecorded_changes(run, (), offer.paths), default=None)
+def _find_unattributed_change(runs: Runs, run: int) -> bytes | None:
+    """Return a changed file without a known reader or author. Compiled code of any local call may have used it."""
+    shared = [root for roots in _program.trackers for root in roots]
+    offered = load("swarm.dropin.files.offer").build_offer(os.getcwd()).paths if runs.had_added_hosts else ()
+    missing = itertools.filterfalse(runs.local_tasks.has_author, runs.survey.missing[run])
+    lost = {path for path in missing if not find_root(os.fsdecode(path), shared)}
+    return min(lost or runs.list_unrecorded_changes(run, shared, offered), default=None)
 
 
 def _finish() -> None:
@@ -314,41 +312,11 @@ def _finish() -> None:
     runs.journal.note_end()
 
 
-def _list_unseen(runs: Runs) -> None:
-    """Name the files and variables on which reused calls could depend in a way that is not recorded."""
-    history = runs.history
-    has_author = runs.local_tasks.has_author
-    with LOCK:
-        paths = history.list_unread_changes()
-        if _program.local_runs:
-            shared = [root for roots in _program.trackers for root in roots]
-            paths |= runs.list_unrecorded_changes(min(_program.local_runs), shared)
-        unread = set(map(show_path, paths)).difference(_causes)
-        lost = {show_path(path) for path in runs.survey.list_lost(_program.local_runs) if not has_author(path)}
-        touched = set(map(show_path, runs.local_tasks.touched))
-        if history.has_valid_command:
-            touched.update(map(show_path, history.touched - history.edited))
-        replaced = {
-            show_path(path) for path in history.overwritten if history.has_valid_unknown and not is_script_or_log(path)
-        }
-    variables = {escape_line(name) for run in _program.local_runs for name in runs.command_variables.get(run, ())}
-    for heading, names in (
-        ("The previous run replaced these files after calls that may have read them:", replaced),
-        ("These files have changed, but no call is known to depend on them:", unread),
-        ("These files appeared during the run whose calls were reused, and are gone:", lost),
-        ("Reused calls have run commands, and these files have new times:", touched),
-        ("Reused calls have run commands, and these variables have changed:", variables),
-    ):
-        if names:
-            NOTICES.add(f"{format_list(heading, sorted(names), _MAX_UNSEEN)}\n{_REPEAT_HINT}")
-
-
 def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
     for function in sorted(_unmatched) if runs.expects_calls else ():
         explain(UNCHECKED_CHUNK, function)
     if _program.reused:
-        _list_unseen(runs)
         names = sorted(map(show_path, runs.history.list_restored()))
         NOTICES.add_names("These outputs had changed, and reused calls have restored them", names[:10])
     names = sorted(map(show_path, runs.history.list_repeated_appends()))

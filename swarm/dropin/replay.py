@@ -25,11 +25,6 @@ if TYPE_CHECKING:
     from swarm.dropin.sending.earlier import EarlierResults
 
 _POLL_S: Final = 0.5
-_LOCAL_NOTICE: Final = (
-    "Reusing local results. Files that only C libraries or other programs use are "
-    "not checked, apart from inputs in --read and outputs in --files."
-)
-_OTHER_OUTPUTS_NOTICE: Final = "Reused calls may have written files that were not checked; add --files DIR."
 _OLDER_NOTICE: Final = (
     "Reusing local results of an older version of task-swarm, which did not record all output. "
     "If some is missing, run the program without --resume."
@@ -226,9 +221,6 @@ class Replay:
     def _read(self, attempt: Attempt, read: Reader) -> tuple[bool, Any]:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
-            NOTICES.add(_LOCAL_NOTICE)
-            if local_tasks.is_opaque(attempt.task):
-                NOTICES.add(_OTHER_OUTPUTS_NOTICE)
             if attempt.run in self._recorder.runs.unchecked:
                 NOTICES.add(_OLDER_NOTICE)
             local_tasks.print_output(attempt.task, attempt.offset)

@@ -147,18 +147,6 @@ def digest_portable() -> dict[bytes, bytes]:
     variables = _list_unmarked_portable(_read_inherited())
     if all(variables[name] == DEFAULT_LOCALE for name in LOCALE_VARIABLES.intersection(variables)):
         variables = {name: value for name, value in variables.items() if name not in LOCALE_VARIABLES}
-    return _digest_each(variables)
-
-
-@functools.cache
-def digest_for_commands() -> dict[bytes, bytes]:
-    """Return the same for local commands. This reads no files, because closing one would release its locks."""
-    variables = _list_unmarked(_read_inherited())
-    names = (name for name in variables if not (_describes_terminal(name) or has_suspect_name(name)))
-    return _digest_each({name: variables[name] for name in names})
-
-
-def _digest_each(variables: Mapping[str, str]) -> dict[bytes, bytes]:
     return {os.fsencode(name): hashlib.sha256(os.fsencode(value)).digest() for name, value in variables.items()}
 
 

@@ -267,7 +267,7 @@ def test_a_run_without_the_option_can_be_resumed(caller, mapping):
     assert [(caller.directory / "log").read_text().split().count(number) for number in "01235"] == [1] * 5
 
 
-def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_changed(caller):
+def test_resuming_notices_the_files_of_a_directory_that_was_replaced_and_then_changed(caller):
     source = """
         import ctypes, multiprocessing, os
         def read(_):
@@ -279,18 +279,41 @@ def test_resuming_names_the_files_of_a_directory_that_was_replaced_and_then_chan
     (caller.directory / "data").rename(caller.directory / ".old")
     (caller.directory / "new").rename(caller.directory / "data")
     (caller.directory / "data/other").unlink()
-    assert "no call is known to depend on them: data/input" in " ".join(
-        caller.run_source(source, "--resume").stderr.split()
-    )
+    assert caller.run_source(source, "--resume").stdout == "[b'new']\n"
+
+
+def test_an_edited_file_that_only_a_c_library_reads_repeats_the_calls(caller):
+    source = """
+        import ctypes, multiprocessing, os
+        def read(number):
+            return int(os.read(ctypes.CDLL(None).open(b"data/%d.xml" % number, os.O_RDONLY), 3))
+        print(multiprocessing.Pool(2).map(read, [1, 2]))
+        """
+    write_files(caller.directory, {"data/1.xml": "1", "data/2.xml": "2"})
+    assert caller.run_source(source, "--resume").stdout == "[1, 2]\n"
+    write_files(caller.directory, {"data/2.xml": "200"})
+    assert caller.run_source(source, "--resume").stdout == "[1, 200]\n"
+    assert "Reused the results of 2 of 2" in caller.run_source(source, "--resume").stderr
+
+
+def test_calls_that_share_a_log_are_reused(caller):
+    source = """
+        import logging, multiprocessing, time
+        logging.basicConfig(filename="messages")
+        def work(number):
+            logging.error(number), time.sleep(0.05), logging.error(number)
+        multiprocessing.Pool(2).map(work, range(6), 1)
+        """
+    caller.run_source(source, "--resume")
+    assert "Reused the results of 6 of 6" in caller.run_source(source, "--resume").stderr
 
 
 def resume_without_advice(caller, source):
     messages = caller.run_source(source, "--resume").stderr
-    assert messages.endswith("Reused the results of 1 of 1 call.\n")
-    assert "without --resume" not in messages
+    assert messages == "Reused the results of 1 of 1 call.\n"
 
 
-def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_write(caller):
+def test_resuming_notices_the_lost_files_that_compiled_code_has_made_without_a_write(caller):
     source = """
         import ctypes, multiprocessing
         def make(_):
@@ -304,25 +327,8 @@ def test_resuming_names_the_lost_files_that_compiled_code_has_made_without_a_wri
     resume_without_advice(caller, source)
     for name in ("empty", "linked", "moved", "pointer"):
         (caller.directory / name).unlink()
-    assert "are gone: empty linked moved pointer If" in " ".join(caller.run_source(source, "--resume").stderr.split())
-
-
-def test_resuming_names_the_variables_and_modules_that_a_command_may_have_used(caller):
-    source = """
-        import multiprocessing, subprocess
-        def read(_):
-            return subprocess.check_output("python -B -m tool", shell=True)
-        print(multiprocessing.Pool(2).map(read, [0]))
-        """
-    write_files(caller.directory, {"tool.py": "print(1)"})
-    caller.run_source(source, "--resume")
-    caller.variables["TMUX_PANE"] = "%9"
-    resume_without_advice(caller, source)
-    caller.variables["LEVEL"] = "2"
-    write_files(caller.directory, {"tool.py": "print(2)"})
-    messages = " ".join(caller.run_source(source, "--resume").stderr.split())
-    assert "depend on them: tool.py If" in messages
-    assert "variables have changed: LEVEL If" in messages
+    assert "because empty was missing" in caller.run_source(source, "--resume").stderr
+    assert (caller.directory / "empty").exists()
 
 
 UNNAMED = """
@@ -340,7 +346,14 @@ with multiprocessing.Pool(2) as pool:
     time.sleep(0.05)
     pathlib.Path("after").write_text(os.urandom(8).hex())
 """
-OTHER_OUTPUTS = "Reused calls may have written files that were not checked"
+
+
+def test_a_call_runs_again_if_its_command_may_have_written_outside_the_listed_directories(caller):
+    write_files(caller.directory, {"project/main.py": UNNAMED.format("run('echo 1 > ../result')")})
+    for _ in range(2):
+        done = caller.run_swarm("--resume", "main.py", cwd="project")
+        assert (caller.directory / "result").read_text() == "1\n", done.stderr
+        (caller.directory / "result").unlink()
 
 
 @pytest.mark.parametrize(
@@ -356,12 +369,13 @@ OTHER_OUTPUTS = "Reused calls may have written files that were not checked"
 def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(caller, effect, name):
     write_files(caller.directory, {"project/main.py": UNNAMED.format(effect), "elsewhere/other": ""})
     output = caller.directory / "project" / name
+    caller.variables["SWARM_REUSE_UNVERIFIED"] = "1"
 
     def resume():
         return caller.run_swarm("--resume", "main.py", "--out=../elsewhere", cwd="project")
 
     first, second = resume(), resume()
-    assert (second.stdout, OTHER_OUTPUTS in second.stderr) == (first.stdout, True), second.stderr
+    assert second.stdout == first.stdout, second.stderr
     output.write_text("other")
     third = resume()
     output.unlink()
@@ -442,10 +456,8 @@ def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_mea
             result.get()
         """
     caller.run_source(source, "--resume")
-    (caller.directory / "progress").unlink()
     messages = caller.run_source(source, "--resume").stderr
     assert messages.endswith("Reused the results of 1 of 1 call.\n")
-    assert OTHER_OUTPUTS not in messages
 
 
 @pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
@@ -503,6 +515,7 @@ def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(call
         print(multiprocessing.Pool(2).map(copy, ["a.txt", "b.txt"], 1))
         """
     write_files(caller.directory, {"a.txt": "a", "b.txt": "b"})
+    caller.variables["SWARM_REUSE_UNVERIFIED"] = "1"
     caller.run_source(source, "--files", "out", "--resume")
     assert caller.run_source(source, "--files", "out", "--resume").stderr.endswith(
         "Reused the results of 2 of 2 calls.\n"

@@ -14,7 +14,6 @@ import math
 import os
 import posix  # the functions of os are wrapped
 import stat
-import sys
 from collections.abc import Callable, Mapping, Sequence
 from threading import get_ident
 from time import thread_time
@@ -69,7 +68,6 @@ class LocalRecorder(FileRecorder):
         printing: Their output.
         initial_sizes: The files to which the task may append, each with its size before that.
         has_commands: The task has run one.
-        shares_stdout: One of those has had this process's standard output.
     """
 
     def __init__(
@@ -81,7 +79,6 @@ class LocalRecorder(FileRecorder):
         self.databases: Final[set[str]] = set()
         self.initial_sizes: Final[dict[bytes, int]] = {}
         self.has_commands = False
-        self.shares_stdout = False
         #: The files that the task has changed, but that are not its outputs, such as bytecode.
         self._changed: Final[set[bytes]] = set()
         self.printing: Final = Printing(budget)
@@ -135,7 +132,6 @@ class LocalRecorder(FileRecorder):
         self._task = task
         self._changed.clear()
         self.has_commands = False
-        self.shares_stdout = False
         self._forget_events()
 
     def end_task(self) -> dict[bytes, Identity]:
@@ -249,7 +245,6 @@ class LocalRecorder(FileRecorder):
 
     def _on_command(self, _process: object, args: Any, *others: object, **options: Any) -> None:
         self.has_commands = True
-        self.shares_stdout |= options.get("stdout") in (None, 1, sys.stdout, sys.__stdout__)
         if options.get("cwd"):
             directory = os.path.abspath(os.fsdecode(options["cwd"]))
             self._working_directories.add(directory)

@@ -142,8 +142,8 @@ class Task(NamedTuple):
 
 
 #: The values of the calls that ran, their time, whether this process has appended to a file, the files that they have
-#: written, whether they have run a command, and ``Witnessed.is_opaque``.
-Reply = tuple[list[Any], float, bool, list[bytes], bool, bool]
+#: written, and ``Witnessed.is_opaque``.
+Reply = tuple[list[Any], float, bool, list[bytes], bool]
 
 
 class Setup(NamedTuple):
@@ -365,8 +365,8 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
                 data = _end_task(witness, values, took_s, pickle_values)
                 written = witness.written
     if witness is None:
-        return (values, took_s, False, written, False, False), data
-    return (values, took_s, witness.files.has_appended, written, witness.files.has_commands, witness.is_opaque), data
+        return (values, took_s, False, written, False), data
+    return (values, took_s, witness.files.has_appended, written, witness.is_opaque), data
 
 
 def _load(load: Callable[..., Any], *args: object) -> Any:

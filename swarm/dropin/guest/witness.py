@@ -196,12 +196,16 @@ class Witness:
         usage = resource.getrusage(resource.RUSAGE_SELF)
         # Mapping a new file needs no write, but causes a major fault.
         has_mapped = usage.ru_majflt > self._usage.ru_majflt and usage.ru_oublock > self._usage.ru_oublock
-        # The program lists neither what a command has printed, nor the outputs of another machine.
-        is_unlisted = (self.files.shares_stdout or self._is_remote) and surplus_bytes != 0
+        is_unlisted = self._is_remote and surplus_bytes != 0  # the program cannot list another machine's outputs
+        # SQLite writes its journal too, and other processes may append to the same files. NaN is neither.
+        sizes = self.files.initial_sizes
+        has_grown = any(one.size_bytes > sizes.get(path, math.inf) for path, one in record.written.items())
+        is_untraced = (surplus_bytes > 0 and not record.databases) or (surplus_bytes < 0 and not has_grown)
         return replace(
             record,
             surplus_bytes=math.nan if is_unlisted or record.has_background_job else 0,
             is_opaque=self.files.has_commands or surplus_bytes != 0 or has_mapped,
+            is_explained=not (self.files.has_commands or is_untraced or has_mapped),
         )
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:

@@ -192,9 +192,7 @@ class OwnLane(ProcessLane):
             count_own_failure(reply)
             finish(reply)
             return
-        values, took_s, has_appended, written, has_commands, is_opaque = reply
-        if has_commands:
-            self._recorder.runs.note_commands()
+        values, took_s, has_appended, written, is_opaque = reply
         self.has_appended |= has_appended
         self._recorder.note_result()
         running_since_ns = min(self._sent_ns.copy().values(), default=sys.maxsize)

@@ -21,14 +21,9 @@ DIGESTED_BYTES_PER_S: Final = 300_000_000
 
 
 class Contents:
-    """The digests of a journal, and of this run.
-
-    Attributes:
-        read: The paths that the calls of this run are known to have read.
-    """
+    """The digests of a journal, and of this run."""
 
     def __init__(self, journal: Journal, *, is_resumed: bool) -> None:
-        self.read: Final[set[bytes]] = set()
         self._journal: Final = journal
         self._lock: Final = threading.Lock()
         #: By the path and the stamp.
@@ -55,7 +50,6 @@ class Contents:
                     self._unread[key].append(path)
             for key in uses.iter_all_keys():
                 if paths := self._unread.pop(key, None):
-                    self.read.update(paths)
                     self._waiting.extend(paths)
             files: dict[bytes, Identity] = {}
             while self._waiting and self._left_s + (time.monotonic() - self._started_at) * MAX_TIME_SHARE > 0:

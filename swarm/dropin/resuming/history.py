@@ -104,8 +104,7 @@ class _Comparison:
 
     Attributes:
         differing: The files that count for a call whose uses are unknown.
-        foreign: Those that neither the program nor its calls have changed.
-        has_valid: A call is valid in spite of them.
+        touched: Those that have other times, but the same content.
     """
 
     position: int
@@ -113,8 +112,7 @@ class _Comparison:
     differing: set[bytes] = attrs.field(factory=set)
     certain: _Changes = attrs.field(factory=_Changes)
     doubtful: _Changes = attrs.field(factory=_Changes)
-    foreign: set[bytes] = attrs.field(factory=set)
-    has_valid: bool = False
+    touched: _Changes = attrs.field(factory=_Changes)
 
 
 class History:
@@ -124,10 +122,6 @@ class History:
         position: That of the next event.
         contents: The digests of the files that calls have read.
         edited: The files whose content differs from what the previous run left, apart from those that calls return.
-        touched: The files that have other times, but the same content, apart from those that calls return.
-        has_valid_command: A valid call has run a command, which may have used those times.
-        has_valid_unknown: A call is valid whose uses are unknown.
-        overwritten: The files that valid calls saw, and that their program changed afterwards.
         unconfirmed: The files for which it is uncertain whether a killed run has made a worker's append.
     """
 
@@ -135,10 +129,6 @@ class History:
         self.position = run << RUN_SHIFT
         self.contents: Final = Contents(journal, is_resumed=is_resumed)
         self.edited: Final[set[bytes]] = set()
-        self.touched: Final[set[bytes]] = set()
-        self.has_valid_command = False
-        self.has_valid_unknown = False
-        self.overwritten: Final[set[bytes]] = set()
         self.unconfirmed: Final[set[bytes]] = set()
         self._has_own_tasks: Final = any(isinstance(one, Sent) and is_own_task(one.task) for one in journal.records)
         self._start: Final = self.position
@@ -158,7 +148,6 @@ class History:
         for record in sorted((one for one in journal.records if isinstance(one, Delivered)), key=_POSITION):
             for checksum in record.read_files:
                 self._first_reads.setdefault((get_run(record.position), checksum), record.position)
-        self._uses: Final = [one.uses for one in journal.records if isinstance(one, Delivered) and one.uses]
         #: The changes that did not count because no call was known to have read the file, with the same keys.
         self._unread: Final[dict[tuple[int, int], Event]] = {}
         #: Those of them whose files have turned out to be inputs, by the run.
@@ -297,28 +286,19 @@ class History:
         """
         comparison = self._compare(position, exemptions)
         if keys is None or not INCOMPLETE_KEYS.isdisjoint(keys):
-            self.has_valid_unknown |= not comparison.differing
             edited = (path for path in self.edited if path in comparison.differing)  # the others may be their effects
             return next(itertools.chain(edited, comparison.differing), None)
         path = comparison.certain.find(keys)
+        if path is None and COMMAND_KEY in keys:  # a command may have used the times of whatever it has read
+            path = comparison.touched.find(keys)
         if path is None and (comparison.differing or self._has_diverged):
             path = comparison.doubtful.find(keys)
             self._has_diverged |= path is None
-        comparison.has_valid |= path is None
-        if path is None and not self.has_valid_command:
-            self.has_valid_command = COMMAND_KEY in keys
         return path
 
     def list_restored(self) -> set[bytes]:
         """Return the edited files that valid calls write again."""
         return {path for path in self.edited if self._restored.get(path) in self._repeated}
-
-    def list_unread_changes(self) -> set[bytes]:
-        """Return the files that have changed since a valid call ran, and that no call is known to have read."""
-        paths = self.edited.union(*(one.foreign for one in self._comparisons.values() if one.has_valid))
-        paths.difference_update(self.contents.read, self._restored)
-        keys = set(itertools.chain.from_iterable(uses.iter_all_keys() for uses in self._uses)) if paths else set()
-        return {path for path in paths if keys.isdisjoint(list_covering_keys(Use.READ, path))}
 
     def list_replaced_inputs(self, position: int, read_files: Iterable[int]) -> list[bytes]:
         """Return the changed paths that ``find_change`` has missed, because the journal lacks a result's reads."""
@@ -343,7 +323,7 @@ class History:
 
     def _compare_path(self, path: bytes, comparison: _Comparison, exemptions: Exemptions) -> None:
         events = self._by_path.get(path, [])
-        differs = not self._is_unchanged(path, events, comparison.position)
+        differs = not self._is_unchanged(path, events, comparison.position, may_be_read=True)
         certain, doubtful = self._list_affected(path, events, comparison.position)
         if exemptions.is_local and self._has_unknown_author(events, comparison.position):
             # Compiled code may have written it, so its absence or its old content does not mean that nothing is lost.
@@ -362,9 +342,10 @@ class History:
             comparison.differing.discard(path)
         comparison.certain.update(path, certain)
         comparison.doubtful.update(path, doubtful)
-        self._note_for_notices(path, events, certain)
-        if Use.WRITTEN in certain and events[-1].author == OUTSIDE and events[-1].identity != NOT_A_FILE:
-            comparison.foreign.add(path)
+        is_touched = certain == {Use.STATUS} and not is_call(events[-1].author)
+        comparison.touched.update(path, [Use.READ] if is_touched else [])
+        if Use.WRITTEN in certain and self._is_edited(events):
+            self.edited.add(path)
 
     def _has_unknown_author(self, events: Sequence[Event], position: int) -> bool:
         """Return whether a run has left another version of a file than it had at a position, by an unknown write."""
@@ -380,12 +361,6 @@ class History:
         events = self._by_path.get(path, [])
         count = bisect.bisect_left(events, position, key=_POSITION)
         return count > 0 and events[count - 1].identity != ABSENT
-
-    def _note_for_notices(self, path: bytes, events: Sequence[Event], certain: set[Use]) -> None:
-        if certain == {Use.STATUS} and not is_call(events[-1].author):
-            self.touched.add(path)
-        if Use.WRITTEN in certain and self._is_edited(events):
-            self.edited.add(path)
 
     def _is_edited(self, events: Sequence[Event]) -> bool:
         last = events[-1]
@@ -429,7 +404,7 @@ class History:
                 kept.append(event)
         return kept
 
-    def _is_unchanged(self, path: bytes, events: Sequence[Event], position: int) -> bool:
+    def _is_unchanged(self, path: bytes, events: Sequence[Event], position: int, *, may_be_read: bool = False) -> bool:
         count = bisect.bisect_left(events, position, key=_POSITION)
         if count == len(events):
             return True
@@ -450,9 +425,7 @@ class History:
         changes_listing = ABSENT in (seen, events[-1].identity)
         if is_replaced and self._was_read(get_run(position), events[count], changes_listing=changes_listing):
             return False
-        if events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE):
-            self.overwritten.add(path)
-        return True
+        return not (may_be_read and events[-1].author == PROGRAM and seen not in (ABSENT, NOT_A_FILE))
 
     def _was_read(self, run: int, change: Event, *, changes_listing: bool) -> bool:
         """Return whether a run's calls are known to have read a file before its change, and remember it if not."""

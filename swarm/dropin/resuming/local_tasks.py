@@ -46,7 +46,7 @@ _CHEAP_S: Final = 0.001
 #: SQLite keeps these beside a database while a process uses it.
 _DATABASE_SUFFIXES: Final = (b"-journal", b"-shm", b"-wal")
 _UNVERIFIED_VARIABLE: Final = "SWARM_REUSE_UNVERIFIED"
-_UNVERIFIED_HINT: Final = f"If all of their outputs still exist, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
+_UNVERIFIED_HINT: Final = f"If their inputs and outputs are unchanged, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
 
 
 @attrs.define
@@ -81,13 +81,13 @@ class LocalTasks:
     Attributes:
         outputs: The files that they have written.
         appended: A file to which each has appended, if there is one.
-        touched: The files that their commands have named, and that have other times, but the same content.
+        reuses_unverified: The user vouches for the files that no record names.
     """
 
     def __init__(self, records: Iterable[Record], ended_ns: int, contents: Contents) -> None:
         self.outputs: Final[dict[bytes, _Output]] = {}
         self.appended: Final[dict[TaskKey, bytes]] = {}
-        self.touched: Final[set[bytes]] = set()
+        self.reuses_unverified: Final = os.environ.get(_UNVERIFIED_VARIABLE) == "1"
         #: The first ``Witnessed.tails`` of each job. Any of its tasks may have appended to these files.
         self._tails: Final[dict[str, dict[bytes, tuple[int, bytes]]]] = collections.defaultdict(dict)
         #: The last versions that the listings have found, by the run, and by whether they count for opaque tasks.
@@ -157,9 +157,6 @@ class LocalTasks:
     def has_databases(self, task: TaskKey) -> bool:
         return task in self._tasks and bool(self._tasks[task][0].databases)
 
-    def is_opaque(self, task: TaskKey) -> bool:
-        return self._tasks[task][0].is_opaque
-
     def has_task(self, task: TaskKey) -> bool:
         return task in self._tasks
 
@@ -173,7 +170,7 @@ class LocalTasks:
         if task in self._tasks and (objection := self._tasks[task][0].objection):
             return escape_line(objection)
         if task in self._unverified:
-            cause = "a command or compiled code printed or wrote data that could not be traced to a file"
+            cause = "they ran a command, or wrote data that could not be traced to a file"
             if self._tasks[task][0].has_background_job:
                 cause = "a process was left running in the background, and its writes could not be traced"
             return f"{cause}.\n{_UNVERIFIED_HINT}"
@@ -234,7 +231,8 @@ class LocalTasks:
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
         has_unlisted_outputs = record.surplus_bytes or record.found or not record.has_found_all
-        if has_unlisted_outputs and os.environ.get(_UNVERIFIED_VARIABLE) != "1":
+        is_untraced = record.is_opaque and not record.is_explained
+        if (has_unlisted_outputs or is_untraced) and not self.reuses_unverified:
             self._unverified.add(record.task)
         for path, tail in record.tails.items():
             if tail[0]:
@@ -273,7 +271,7 @@ class LocalTasks:
     def _find_lost(self, task: TaskKey, is_ignored: Callable[[bytes], bool]) -> bytes | None:
         """Return a file that a task may have written without naming it, and that is gone or has been overwritten."""
         record, run, _ = self._tasks[task]
-        key = (run, record.is_opaque)
+        key = (run, record.is_opaque and not record.is_explained)
         if key not in self._lost:
             changed = (path for path, version in self._listed[key].items() if not _is_kept(path, version))
             lost = set(itertools.filterfalse(self.has_author, changed))
@@ -308,8 +306,6 @@ class LocalTasks:
         if identity.matches(present) or (identity.digest and identity.matches(observe(kind, name, 0))):
             return True
         if kind in CONTENT_KINDS and self._contents.are_equal(name, identity, present):
-            if kind == "operand":
-                self.touched.add(name)
             return True
         if kind not in FILE_KINDS or (output := self.outputs.get(os.path.realpath(name))) is None:
             return False

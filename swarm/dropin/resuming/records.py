@@ -129,7 +129,7 @@ class Inherited(_Record, frozen=True):
 
 
 class RanCommands(_Record, frozen=True):
-    """A run's local calls have run commands. It has the digests of the variables that those have inherited."""
+    """Only journals up to 0.7.0 have this."""
 
     variables: dict[bytes, bytes]
 
@@ -228,6 +228,8 @@ class Witnessed(_Record, frozen=True):
     has_background_job: bool = False
     #: Its known outputs do not explain its writes, so any file that ``survey`` has found may be its output.
     is_opaque: bool = False
+    #: It has run no command, and a database or a shared log can explain its writes. Journals up to 0.7.0 lack this.
+    is_explained: bool = False
 
 
 class Returned(_Record, frozen=True):

@@ -28,7 +28,6 @@ from swarm.dropin.resuming.records import (
     Discarded,
     Inherited,
     Prepares,
-    RanCommands,
     Record,
     Sent,
     Settings,
@@ -38,11 +37,11 @@ from swarm.dropin.resuming.records import (
     identify,
     is_own_task,
 )
-from swarm.dropin.resuming.survey import Survey
+from swarm.dropin.resuming.survey import Survey, list_named_directories
 from swarm.dropin.resuming.unseen import iter_changed, select_unrecorded
 from swarm.functions.conda_packages import list_versions
 from swarm.functions.distributions import OWN_DISTRIBUTION, list_installed
-from swarm.privacy.variables import digest_for_commands, digest_portable
+from swarm.privacy.variables import digest_portable
 
 #: The clock for files lags behind the precise one.
 STARTED_NS: Final = time.time_ns() - 20_000_000
@@ -84,7 +83,6 @@ class Runs:
         changed_variables: For each earlier run with added hosts, the variables that differ now.
         unchecked: The earlier runs that have not compared the objects which a chunk shares.
         settings: Those of all runs, by their digest.
-        command_variables: For each earlier run whose local calls have run commands, the variables that differ now.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
     """
 
@@ -101,9 +99,7 @@ class Runs:
             one.task: one.uses for one in self.journal.records if isinstance(one, Delivered) and one.uses
         }
         self.changed_packages: Final[list[str | None]] = []
-        self.changed_variables: Final = _find_changed_variables(self.journal.records, Inherited)
-        self.command_variables: Final = _find_changed_variables(self.journal.records, RanCommands)
-        self._has_commands = False
+        self.changed_variables: Final = _find_changed_variables(self.journal.records)
         # Python removes this attribute before the summary is printed.
         self._script: Final = os.path.realpath(os.fsencode(getattr(sys.modules["__main__"], "__file__", None) or ""))
         self.had_added_hosts: Final = any(isinstance(one, Inherited) for one in self.journal.records)
@@ -161,22 +157,10 @@ class Runs:
         ]
         return next(iter(min(differences, key=len, default=())), None)
 
-    def note_commands(self) -> None:
-        """Note that local calls have run commands, whose use of variables and code is not observed."""
-        if not self._has_commands:
-            self._has_commands = True
-            self.journal.add(RanCommands(digest_for_commands()))
-
-    def list_unrecorded_changes(
-        self, run: int, shared: Sequence[str], directories: Sequence[str] = (_DIRECTORY,)
-    ) -> set[bytes]:
-        """Return the files in some directories that were changed after a run, and that nothing compares."""
-        changed = iter_changed(
-            directories,
-            self._pauses[run + 1 :],
-            replaced=self.survey.replaced[run],
-            includes_code=any(one >= run for one in self.command_variables),
-        )
+    def list_unrecorded_changes(self, run: int, shared: Sequence[str], offered: Sequence[str]) -> set[bytes]:
+        """Return the program's files that were changed after a run, and that nothing compares."""
+        directories = {_DIRECTORY, *list_named_directories(_DIRECTORY), *offered}
+        changed = iter_changed(directories, self._pauses[run + 1 :], replaced=self.survey.replaced[run])
         named = set(map(os.fsencode, directories))
         # tee empties its file before the program starts.
         paths = {path for path in changed if path in named or identify(path, math.inf).size_bytes > 0}
@@ -226,15 +210,14 @@ def _list_unchecked(records: Sequence[Record]) -> set[int]:
     return {run for run, start in enumerate(starts) if not start.checks_chunks}
 
 
-def _find_changed_variables(records: Sequence[Record], kind: type[Inherited | RanCommands]) -> dict[int, set[str]]:
+def _find_changed_variables(records: Sequence[Record]) -> dict[int, set[str]]:
     changed = {}
     run = -1
     for record in records:
         if isinstance(record, Started):
             run += 1
-        elif isinstance(record, kind):
-            present = digest_portable() if kind is Inherited else digest_for_commands()
-            changed[run] = {os.fsdecode(name) for name, _ in record.variables.items() ^ present.items()}
+        elif isinstance(record, Inherited):
+            changed[run] = {os.fsdecode(name) for name, _ in record.variables.items() ^ digest_portable().items()}
     return changed
 
 

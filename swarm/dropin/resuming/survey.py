@@ -113,10 +113,6 @@ class Survey:
             with self._lock:
                 self._record(is_limited=not self._expects_outputs)
 
-    def list_lost(self, runs: Iterable[int]) -> set[bytes]:
-        """Return the files that appeared in some earlier runs, and that this one has not created again."""
-        return {path for run in runs for path in self.missing[run] if _is_missing(path)}
-
     def _record(self, *, is_limited: bool = True) -> None:
         started_at = time.monotonic()
         left_s = math.inf
@@ -140,7 +136,7 @@ class Survey:
         if self._since_ns != sys.maxsize:
             periods_ns = [(self._since_ns - FILE_CLOCK_NS, self._until_ns)]
             changed = self._identify(iter_changed([self._directory], periods_ns, deadline, inodes=inodes))
-            changed |= self._identify(iter_changed(_list_named_directories(self._directory), periods_ns, deadline))
+            changed |= self._identify(iter_changed(list_named_directories(self._directory), periods_ns, deadline))
             shared = self._list_shared()
         # What a running call may be writing must at least exist. It could also be a finished call's output, which the
         # program deletes as soon as it has the result.
@@ -187,7 +183,7 @@ class Survey:
         return {path: version for path, version in versions.items() if 0 < version.changed_ns <= limit_ns}
 
 
-def _list_named_directories(start: str) -> set[str]:
+def list_named_directories(start: str) -> set[str]:
     """Return the directories in the command line, including the values of options such as ``--out=results``."""
     words = {*sys.orig_argv[1:], *(word.partition("=")[2] for word in sys.orig_argv[1:])}
     paths = (os.path.join(start, word) for word in words)

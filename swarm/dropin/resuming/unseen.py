@@ -24,8 +24,8 @@ _MAX_SEARCHED: Final = 50_000
 #: The clock for files lags behind the precise one.
 FILE_CLOCK_NS: Final = 10_000_000
 _ALWAYS: Final = ((0, sys.maxsize),)
-#: A pipe may write a log after the program has ended. Editors and file managers leave the others.
-_UNSEARCHED_SUFFIXES: Final = (b".log", b"__pycache__", b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
+#: Modules are compared in another way, a pipe may write a log after the program has ended, and editors leave the rest.
+_UNSEARCHED_SUFFIXES: Final = (b".py", b".log", b"__pycache__", b"#", b".DS_Store", b".bak", b".orig", b".swp", b"~")
 
 
 def select_unrecorded(changed: Iterable[bytes], records: Iterable[Record]) -> set[bytes]:
@@ -49,7 +49,6 @@ def iter_changed(
     *,
     replaced: Mapping[bytes, bool] = MappingProxyType({}),
     inodes: dict[bytes, int] | None = None,
-    includes_code: bool = False,
 ) -> Iterator[bytes]:
     """Yield the files at or below some paths that were last changed in some periods, apart from logs.
 
@@ -61,7 +60,6 @@ def iter_changed(
         deadline: The search ends at this time.
         replaced: Whether some directories were replaced in those periods. Others are judged by their times.
         inodes: Gets the inode of each directory that is searched.
-        includes_code: Also search for Python files. The modules that calls import are compared in another way.
     """
 
     def was_moved(directory: bytes) -> bool:
@@ -83,7 +81,7 @@ def iter_changed(
         if inodes is not None:
             with contextlib.suppress(OSError):
                 inodes[directory] = posix.stat(directory).st_ino
-        entries = _list_entries(directory, includes_code=includes_code)[: _MAX_SEARCHED - count]
+        entries = _list_entries(directory)[: _MAX_SEARCHED - count]
         count += len(entries)
         for path, is_directory in entries:
             if time.monotonic() > deadline:
@@ -127,16 +125,15 @@ def _is_changed_file(path: bytes, periods_ns: Iterable[tuple[int, int]]) -> bool
     return stat.S_ISREG(file.st_mode) and any(start < changed_ns < end for start, end in periods_ns)
 
 
-def _list_entries(directory: bytes, *, includes_code: bool) -> list[tuple[bytes, bool]]:
+def _list_entries(directory: bytes) -> list[tuple[bytes, bool]]:
     """Return the paths that are searched in a directory, and whether each is a directory."""
-    suffixes = _UNSEARCHED_SUFFIXES if includes_code else (*_UNSEARCHED_SUFFIXES, b".py")
     try:
         if is_environment(os.fsdecode(directory)):  # its packages are compared by their versions
             return []
         return [
             (entry.path, entry.is_dir(follow_symlinks=False))
             for entry in os.scandir(directory)
-            if not (entry.name.startswith(b".") or entry.name.endswith(suffixes))
+            if not (entry.name.startswith(b".") or entry.name.endswith(_UNSEARCHED_SUFFIXES))
         ]
     except OSError:
         return []

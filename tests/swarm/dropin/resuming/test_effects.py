@@ -100,8 +100,8 @@ print(json.dumps(reused), flush=True)
 os.kill(os.getpid(), 9)
 """
 #: Whether each way's calls can be reused.
-PRINTING = {"buffer": True, "captured": True, "silent": True, "program's log": True}
-PRINTING |= dict.fromkeys(["command", "system", "descriptor", "C", "log"], False)
+PRINTING = {"buffer": True, "program's log": True}
+PRINTING |= dict.fromkeys(["command", "system", "captured", "silent", "descriptor", "C", "log"], False)
 WRITING = dict.fromkeys(["kept append", "kept buffer", "kept log", "kept database", "mapped input"], True)
 WRITING |= dict.fromkeys(["initializer", "cached", "memmap", "mapped in C", "database"], False)
 WRITING |= dict.fromkeys(["shared memory", "anonymous"], False)

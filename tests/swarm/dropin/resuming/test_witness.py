@@ -163,44 +163,32 @@ KNOWN_WRITES = [
 
 
 @pytest.mark.slow
-def test_only_a_call_with_a_command_or_an_unknown_write_may_have_other_outputs(record):
+def test_only_a_call_with_a_command_or_an_unknown_write_runs_again(record):
     # Reading a library from the disk is a major fault, which looks like a new mapping. This puts them in the cache.
     subprocess.run([sys.executable, "-c", "import joblib"], check=True)
     unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
     unknown.append("save('hidden_by_size'); open('sparse', 'w').truncate(9)")
     calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
     tasks = load([Started(0, {}), *record(*calls, before=WRITERS)])
-    assert all(tasks.is_complete(("job", number)) for number in range(len(calls)))
-    found = [call for number, call in enumerate(calls) if not tasks.is_opaque(("job", number))]
+    found = [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))]
     assert found == KNOWN_WRITES
 
 
-def test_a_command_that_may_have_printed_runs_again(record, monkeypatch):
-    silent = [
-        "subprocess.run(['cp', 'main.py', 'copy.txt']); os.system('echo 1 > redirected; echo 1 >> lines')",
-        "subprocess.check_output('cat main.py | wc', shell=True)",
-        "os.popen('echo 1').read()",
-    ]
-    printing = [
-        "os.system('echo 1 > redirected; echo 1')",
-        "os.system('ln -v main.py link.txt')",
-        "os.system('truncate -s 1000 sparse.bin; echo 1')",
-        "subprocess.run(['echo'], stdout=sys.stdout)",
-    ]
-    calls = [*silent, *printing]
-    records = [Started(0, {}), *record(*calls)]
+def test_a_call_with_a_command_is_reused_only_on_request(record, monkeypatch):
+    records = [Started(0, {}), *record("subprocess.run(['cp', 'main.py', 'copy.txt'])")]
     tasks = load(records)
-    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == silent
-    last = ("job", len(calls) - 1)
+    last = ("job", 0)
+    assert not tasks.is_complete(last)
     assert "SWARM_REUSE_UNVERIFIED=1" in tasks.explain_gap(last)
     monkeypatch.setenv("SWARM_REUSE_UNVERIFIED", "1")
     assert load(records).is_complete(last)
 
 
 @pytest.mark.parametrize(
-    "fields", [{"surplus_bytes": 1}, {"found": {b"/result": (Identity(0), b"")}}, {"has_found_all": False}]
+    "fields",
+    [{"surplus_bytes": 1}, {"is_opaque": True}, {"found": {b"/result": (Identity(0), b"")}}, {"has_found_all": False}],
 )
-def test_a_call_that_had_unnamed_outputs_under_0_6_runs_again(fields):
+def test_a_call_that_had_unnamed_outputs_in_an_earlier_release_runs_again(fields):
     tasks = load([Started(0, {}), Witnessed(("job", 0), [], {}, {}), Witnessed(("job", 1), [], {}, {}, **fields)])
     assert [tasks.is_complete(("job", number)) for number in range(2)] == [True, False]
 
@@ -256,8 +244,8 @@ def test_threads_and_awaited_processes_are_not_background_jobs(record):
         "keeper = Keeper(None)",
         "keeper.close()",
     ]
-    tasks = load([Started(0, {}), *record(*calls, before=JOBS)])
-    assert [call for number, call in enumerate(calls) if tasks.is_complete(("job", number))] == calls
+    finished = [one for one in record(*calls, before=JOBS) if isinstance(one, Witnessed)]
+    assert [one.has_background_job for one in finished] == [False] * len(calls)
 
 
 def test_each_task_checks_a_file_again(record):
@@ -304,7 +292,6 @@ def test_a_touch_counts_only_for_a_call_that_has_used_the_times(record, tmp_path
     tasks = load(record("open('data')", "os.system('cat data')", "os.path.getmtime('data')", is_resumed=is_resumed))
     os.utime(tmp_path / "data", (1, 1))
     assert [find_changes(tasks, task, 1) for task in range(3)] == [[False], [False], [True]]
-    assert tasks.touched == {bytes(tmp_path / "data")}
     (tmp_path / "data").chmod(0o700)
     assert find_changes(tasks, 0, 1) == [True]
 
