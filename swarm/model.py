@@ -210,7 +210,7 @@ class Reason(enum.StrEnum):
     #: The result was rejected: its rows are not on the page that the worker stored, or it is not a valid result of a
     #: function call.
     REFUTED = "refuted"
-    #: Workers returned different results for a spot-checked function call, and there was no majority.
+    #: Workers returned different results for a spot-checked page or function call, and there was no majority.
     DISPUTED = "disputed"
     #: An operator marked the task as failed.
     BY_HAND = "by_hand"

@@ -129,6 +129,9 @@ class _Checks(SpotChecks):
     def live(self) -> list[Any]:
         return []  # no worker has a task filter
 
+    def list_returning(self) -> list[Any]:
+        return []
+
     def addresses_for(self, *_: Any, exclude: Container[WorkerRef], **__: Any) -> set[str]:
         return {ref.address for ref in self._workers if ref not in exclude}
 

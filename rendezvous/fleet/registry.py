@@ -103,6 +103,7 @@ class Fleet:
         self.last_poll_at = float("-inf")
         #: The monotonic time of the latest hello.
         self._introduced_at = float("-inf")
+        self._loaded_at = float("-inf")
         self._counted_at = -1.0
         self._live = 0
         self._with_free_slots = 0
@@ -123,6 +124,7 @@ class Fleet:
 
     def load(self, seen: Iterable[SeenWorker]) -> None:
         """Load saved workers from the ledger. They are offline until they poll."""
+        self._loaded_at = self._clock()
         for status in seen:
             worker = self.get_or_create(status.worker, status.payout)
             worker.restore(status, is_trusted=worker.ref.address in self.trusted)
@@ -442,11 +444,18 @@ class Fleet:
 
     def addresses_for(self, kind: str, requires: Requires, *, exclude: Container[WorkerRef] = ()) -> set[Address]:
         """Return the addresses of live workers that are eligible for such a task, ignoring those in ``exclude``."""
-        return {
-            worker.ref.address
-            for worker in self.live()
-            if worker.ref not in exclude and not worker.facts.is_off_duty and self._fits(worker.facts, kind, requires)
-        }
+        workers = (worker for worker in self.live() if worker.ref not in exclude)
+        return {worker.ref.address for worker in workers if self.fits(worker, kind, requires)}
+
+    def list_returning(self) -> list[Worker]:
+        """Return the offline workers that may be about to reconnect, because they or this root have just restarted."""
+        since = self._clock() - LIVE_S
+        offline = (worker for worker in self._workers.values() if worker.last_poll is None)
+        recent = (worker for worker in offline if max(self._loaded_at, worker.disconnected_at) > since)
+        return [worker for worker in recent if not (worker.removed or worker.is_refused)]
+
+    def fits(self, worker: Worker, kind: str, requires: Requires) -> bool:
+        return not worker.facts.is_off_duty and self._fits(worker.facts, kind, requires)
 
     def idle(
         self, kind: str | None = None, requires: Requires = _NO_REQUIREMENTS, *, owner: str | None = None

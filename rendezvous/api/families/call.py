@@ -42,7 +42,7 @@ BUDGET_BYTES_PER_GRANT: Final = MAX_ATTACHED_BYTES // 2
 MAX_BUDGET_BYTES: Final = MAX_POLL_BYTES * 5 // 8
 _MAX_CONCURRENT_DIGESTS: Final = 2
 AWAITS_WORKERS: Final = Refusal(
-    RefusalCode.RATE_LIMITED, "the root has restarted and is waiting for other workers; report this result again", 1.0
+    RefusalCode.RATE_LIMITED, "the root is waiting for other workers to reconnect; report this result again", 1.0
 )
 
 

@@ -11,7 +11,6 @@ are rejected and not paid, but do not count towards a ban. An unapproved version
 
 from __future__ import annotations
 
-import hashlib
 import random
 import time
 from collections.abc import Callable, Mapping, Sequence, Set
@@ -23,16 +22,19 @@ import msgspec
 import orjson
 import structlog
 
-from rendezvous.api.families.call import CallSampler
+from rendezvous.api.families.call import AWAITS_WORKERS, CallSampler
+from rendezvous.api.families.refetches import cross_check, mark_misread
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet.registry import Fleet
+from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.families import CALL, PAGE, choose_rules
-from rendezvous.policy.spot_checks import check_rate, compare, refetch_rate
+from rendezvous.policy.retry import PASSED_OVER_S
+from rendezvous.policy.spot_checks import check_rate, refetch_rate
 from rendezvous.store.manifests import load_manifest
 from rendezvous.store.port import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES
@@ -57,6 +59,8 @@ MAX_QUOTED_CHARACTERS: Final = 60
 VALIDATION_FIELDS: Final = frozenset({"_reason", "_detail"})
 #: Maximum number of values to search for in a page.
 MAX_SEARCHED_VALUES: Final = 1_000
+#: The time that one poll may spend on checks. The worker's other leases are waiting for its response.
+MAX_CHECK_S: Final = 5.0
 #: The response when the checker is busy. The worker reports the result again after two seconds.
 RETRY_LATER: Final = Refusal(
     RefusalCode.RATE_LIMITED, "the root is busy spot-checking other results; report this one again", 2.0
@@ -148,61 +152,78 @@ class SpotChecks:
         worker: WorkerRef,
         passed: int,
     ) -> list[DoneItem | Refusal]:
-        from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
-
         is_trusted = any(worker.address in task.trusted for task in candidates.values())
         suspects = await self._ledger.read(lambda reader: reader.list_suspects(), brief=True) if is_trusted else set()
-        rate = max(check_rate(passed), refetch_rate(passed))
+        returning = self._fleet.list_returning()
         results: list[DoneItem | Refusal] = []
         started_at = self._clock()
         for item in reported:
-            task, chance = None if isinstance(item, Refusal) else candidates.get(item.task), self._chance()
-            if task is not None and suspects and suspects & await self._find_other_workers(task):
-                chance = 0.0  # a trusted worker's pages are the known answers that a suspect is tested against
-            is_sampled = task is not None and (bool(task.previous) or chance < rate)
-            if isinstance(item, Refusal) or task is None or not (is_sampled or _names_other_version(item, task)):
+            if isinstance(item, Refusal) or item.task not in candidates:
                 results.append(item)
-            elif self._clock() - started_at > MAX_QUEUE_WAIT_S:  # the worker's other leases are waiting for this poll
+            elif returning and await self._awaits_workers(candidates[item.task], worker.address, returning):
+                results.append(AWAITS_WORKERS)  # before sampling, or a retry would be another chance to escape it
+            elif self._clock() - started_at > MAX_CHECK_S:
                 results.append(RETRY_LATER)
             else:
-                is_first = not task.previous and chance < refetch_rate(passed)
-                checked = await self._check_result(item, task, worker.address, suspects, is_first=is_first)
-                if isinstance(checked, DoneItem) and not is_sampled:  # a longer streak would mean fewer second fetches
-                    checked = msgspec.structs.replace(checked, is_right=False)
-                results.append(checked)
+                results.append(await self._sample_page(item, candidates[item.task], worker.address, passed, suspects))
         return results
 
-    async def _check_result(
-        self, item: DoneItem, task: CheckedTask, worker: Address, suspects: Set[Address], *, is_first: bool
+    async def _awaits_workers(self, task: CheckedTask, worker: Address, returning: Sequence[Worker]) -> bool:
+        """Return whether every worker that could give another opinion on a page is about to reconnect."""
+        parties = task.parties | {worker}
+        absent = {other.ref.address for other in returning if self._fleet.fits(other, task.kind, task.requires)}
+        return bool(absent - parties) and not await self._find_other_workers(task) - parties
+
+    async def _sample_page(
+        self, item: DoneItem, task: CheckedTask, worker: Address, passed: int, suspects: Set[Address]
     ) -> DoneItem | Refusal:
+        chance = self._chance()
+        if task.previous or (suspects and suspects & await self._find_other_workers(task)):
+            chance = 0.0  # a trusted worker's pages are the known answers that a suspect is tested against
+        is_sampled = chance < max(check_rate(passed), refetch_rate(passed))
+        if not is_sampled and not _names_other_version(item, task):
+            return item
+        rows: list[Mapping[str, Any]] = []
+        difference = await self._parse_again(item, task, rows)
+        if isinstance(difference, Refusal):
+            return difference
+        if difference is not None and difference.description:
+            item = _refute(item, difference, worker)
+            if not difference.may_be_misread:
+                return item
+            return mark_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
+        if difference is None and not task.previous:
+            return item
+        item = msgspec.structs.replace(item, is_right=is_sampled)  # a longer streak means fewer second fetches
+        return await self._compare_fetches(item, task, rows, worker) if chance < refetch_rate(passed) else item
+
+    async def _compare_fetches(
+        self, item: DoneItem, task: CheckedTask, rows: Sequence[Mapping[str, Any]], worker: Address
+    ) -> DoneItem:
+        others = await self._find_other_workers(task)
+        if task.previous and self._ledger.now() - task.previous[-1].at > PASSED_OVER_S:
+            others &= task.parties  # the rest have had their chance
+        item = cross_check(item, task, rows, worker=worker, others=others)
+        for held in task.previous:
+            if held.fence in item.alone:
+                log.warning("page_differs", task_id=item.task, worker=held.sighting.worker)
+        if item.unchecked is not None and not task.can_refetch:
+            log.warning("refetch_unfunded", task_id=item.task, worker=worker)
+        return item
+
+    async def _parse_again(
+        self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
+    ) -> Difference | Refusal | None:
+        """Call ``_compare_result``, and count its verdict."""
         from rendezvous.crawler.page_parser import ParserBusy
 
-        rows: list[Mapping[str, Any]] = []
         try:
             difference = await self._compare_result(item, task, rows)
         except ParserBusy:
             return RETRY_LATER
         verdict = "unclear" if difference is None else "refuted" if difference.description else "right"
         self._metrics.count("swarm_spot_checks_total", found=verdict)
-        if difference is None:
-            return item
-        if difference.description:
-            details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
-            log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
-            # Drop the links, which may be fabricated too.
-            is_lenient = difference.may_be_misread or difference.is_excused
-            item = msgspec.structs.replace(item, refuted=difference.description, may_be_misread=is_lenient, links=None)
-            if not difference.may_be_misread:
-                return item
-            return _hold_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
-        item = msgspec.structs.replace(item, is_right=True)
-        others = await self._find_other_workers(task) if is_first or task.previous else set()
-        item = cross_check(item, task, rows, worker=worker, others=others, is_first=is_first, suspects=suspects)
-        for address in (address for fence, address, _ in task.previous if fence in item.alone):
-            log.warning("page_differs", task_id=item.task, worker=address)
-        if item.is_unconfirmed:
-            log.warning("refetch_unfunded", task_id=item.task, worker=worker)
-        return item
+        return difference
 
     async def _find_other_workers(self, task: CheckedTask) -> set[Address]:
         """Return the addresses of workers that could fetch the page. Tasks with a profile or session have none."""
@@ -342,6 +363,14 @@ class SpotChecks:
         return response is None or response[0].get("mentions", True)
 
 
+def _refute(item: DoneItem, difference: Difference, worker: Address) -> DoneItem:
+    """Mark a result as rejected, and drop its links, which may be fabricated too."""
+    details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
+    log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
+    is_lenient = difference.may_be_misread or difference.is_excused
+    return msgspec.structs.replace(item, refuted=difference.description, may_be_misread=is_lenient, links=None)
+
+
 def _names_other_version(item: DoneItem, task: CheckedTask) -> bool:
     from swarm.crawler.extract.versions import VERSIONS
 
@@ -370,70 +399,6 @@ def rows_of(lines: bytes) -> list[dict[str, Any]]:
     if not all(isinstance(row, dict) for row in rows):
         raise ValueError
     return rows
-
-
-def cross_check(
-    item: DoneItem,
-    task: CheckedTask,
-    rows: Sequence[Mapping[str, Any]],
-    *,
-    worker: Address,
-    others: Set[Address],
-    is_first: bool,
-    suspects: Set[Address] = frozenset(),
-) -> DoneItem:
-    """Compare a result with other workers' results for the same task, and hold it back if another is needed.
-
-    Args:
-        item: a result that matches its stored page.
-        task: the result's task.
-        rows: the result's rows.
-        worker: the worker that reported it.
-        others: the workers that could fetch the page.
-        is_first: whether this is a first result that was selected for a second fetch.
-        suspects: the workers that were outvoted recently, if ``worker`` is trusted.
-    """
-    previous_workers = {address for _, address, _ in task.previous}
-    if worker in previous_workers and not (worker in task.trusted and len(task.previous) > 1):
-        return item  # no other worker took it
-    if not _is_comparable(item, task):
-        return item
-    digests = digest_fields(rows)
-    views = [view for _, _, view in task.previous]
-    comparison = compare(digests, views, has_suspect=not previous_workers.isdisjoint(suspects))
-    available = (others - previous_workers - {worker}) | (others & task.trusted if comparison.is_open else set())
-    # A worker that skips the browser gets a genuine page without rows.
-    is_doubtful = is_first and (digests or "render" in task.spec)
-    if (comparison.is_open or is_doubtful) and available:
-        if not task.can_refetch:
-            return msgspec.structs.replace(item, is_unconfirmed=True)
-        return msgspec.structs.replace(item, waits=digests, links=None)
-    agreed, alone = (
-        [task.previous[index][0] for index in indexes] for indexes in (comparison.agreed, comparison.outvoted)
-    )
-    return msgspec.structs.replace(item, agreed=tuple(agreed), alone=tuple(alone))
-
-
-def _hold_misread(
-    item: DoneItem, task: CheckedTask, rows: Sequence[Mapping[str, Any]], *, worker: Address, others: Set[Address]
-) -> DoneItem:
-    """Mark a misread result for comparison and payment, using the rows that the root extracted from its page."""
-    previous_workers = {address for _, address, _ in task.previous}
-    if worker not in previous_workers and others - {worker} and _is_comparable(item, task):
-        return msgspec.structs.replace(item, waits=digest_fields(rows))
-    return item
-
-
-def _is_comparable(item: DoneItem, task: CheckedTask) -> bool:
-    """Return False if nothing was fetched, or if a voucher from before a restore has already paid for the result."""
-    return item.has_news and not (item.accepted and task.on_channels)
-
-
-def digest_fields(rows: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Return a digest of each field's values across all rows."""
-    fields = dict.fromkeys(name for row in rows for name, value in row.items() if value not in (None, "", []))
-    columns = {name: orjson.dumps([row.get(name) for row in rows], option=orjson.OPT_SORT_KEYS) for name in fields}
-    return {name: hashlib.blake2b(values, digest_size=8).hexdigest() for name, values in columns.items()}
 
 
 def describe_difference(reported: Sequence[Mapping[str, Any]], extracted: Sequence[Mapping[str, Any]]) -> str:

@@ -212,15 +212,17 @@ class DoneItem(Value, frozen=True, kw_only=True):
     alone: tuple[int, ...] = ()
     #: The page's links, to be queued in the same transaction. The result replaces ``same_as``.
     follow: Follow | None = None
-    #: Another worker should have fetched the page, but the budget, allowance, wallet or gas limit prevents it.
-    is_unconfirmed: bool = False
+    #: The next fetch may be made by a worker that has fetched the page before.
+    may_repeat: bool = False
+    #: The reason why a disagreement about the page stays undecided. The task fails.
+    disputed: str | None = None
     #: The version of the executor, according to the manifest.
     executor_version: str | None = None
     #: The record of a function call's result. None if the result does not have the format of one.
     call_record: ContentRef | None = None
     #: The digest of that record, if the call was selected for a spot check.
     call_digest: str | None = None
-    #: The reason why a selected call was not run again.
+    #: The reason why no other worker has confirmed a result that was selected for that.
     unchecked: str | None = None
     #: The URL redirects permanently.
     is_moved: bool = False

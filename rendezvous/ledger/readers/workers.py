@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import attrs
 import orjson
@@ -19,7 +19,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.suspension import is_key_suspended
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
-from rendezvous.policy.spot_checks import WINDOW_S
+from rendezvous.policy.spot_checks import WINDOW_S, Sighting
 from swarm.model import Address, JobId, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
 
@@ -43,6 +43,14 @@ class KeyRow:
     revoked_why: str | None = None
 
 
+class HeldResult(NamedTuple):
+    """A result that awaits confirmation."""
+
+    fence: int
+    sighting: Sighting
+    at: float
+
+
 @attrs.frozen(kw_only=True)
 class CheckedTask:
     """The task details needed to spot-check a result."""
@@ -51,20 +59,26 @@ class CheckedTask:
     urls: tuple[str, ...]
     spec: Mapping[str, Any]
     requires: Requires
-    #: The fence, worker address and extracted fields of each previous result for this page.
-    previous: Sequence[tuple[int, Address, Mapping[str, str]]] = ()
+    #: The results that await confirmation, oldest first.
+    previous: Sequence[HeldResult] = ()
     #: True if the job pays with vouchers.
     on_channels: bool = False
     reward_wei: int = 0
     #: False if the budget, allowance, wallet or gas limit does not cover another fetch, or the task is prepaid.
     can_refetch: bool = True
-    #: The workers that settle disputes, if necessary by fetching a page twice.
+    #: True if the task was paid before the root was restored.
+    is_prepaid: bool = False
     trusted: frozenset[Address] = frozenset()
     job: JobId = ""
     #: True if a worker has failed this call, which a result contradicts.
     has_failed: bool = False
     #: The requester, if the task is a call.
     owner: str | None = None
+
+    @property
+    def parties(self) -> set[Address]:
+        """The workers whose results await confirmation."""
+        return {held.sighting.worker for held in self.previous}
 
 
 @attrs.frozen
@@ -228,6 +242,7 @@ class WorkerReader(Reader):
                 on_channels=row.settle == Settle.CHANNEL,
                 reward_wei=int(row.reward_wei),
                 can_refetch=row.seq in refetchable,
+                is_prepaid=decode_requirements(row.key).prepaid,
                 trusted=trusted,
                 job=row.job,
                 owner=decode_requirements(row.key).owner,
@@ -256,15 +271,16 @@ class WorkerReader(Reader):
         """Return the addresses of the workers that were outvoted recently."""
         return {row.address for row in self._database.rows("SELECT address FROM workers WHERE found_right < 0")}
 
-    def _previous_results(self, seqs: Iterable[int]) -> dict[int, list[tuple[int, Address, Mapping[str, str]]]]:
+    def _previous_results(self, seqs: Iterable[int]) -> dict[int, list[HeldResult]]:
         """Return each task's results that await confirmation, oldest first."""
         sql = """
-            SELECT seq, fence, address, view FROM first_results JOIN workers ON workers.n = first_results.worker
+            SELECT seq, fence, address, view, at FROM first_results JOIN workers ON workers.n = first_results.worker
             WHERE seq IN (SELECT value FROM json_each(:seqs)) ORDER BY seq, fence
         """
-        results: dict[int, list[tuple[int, Address, Mapping[str, str]]]] = {}
+        results: dict[int, list[HeldResult]] = {}
         for row in self._database.rows(sql, seqs=list(seqs)):
-            results.setdefault(row.seq, []).append((row.fence, row.address, orjson.loads(row.view)))
+            sighting = Sighting(row.address, orjson.loads(row.view))
+            results.setdefault(row.seq, []).append(HeldResult(row.fence, sighting, row.at))
         return results
 
     def spot_checks(self, *, now: float) -> dict[WorkerRef, SpotChecked]:

@@ -20,10 +20,10 @@ from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.faults import has_other_worker
-from rendezvous.ledger.tasks.spot_checks import hold_for_confirmation, reset_streaks
+from rendezvous.ledger.tasks.spot_checks import fail_disputed, hold_for_confirmation, reset_streaks
 from rendezvous.policy.retry import PASSED_OVER_S, allows_retry
-from rendezvous.policy.spot_checks import View, compare, refetch_rate
-from swarm.model import Actor, Address, Reason, Refusal, RefusalCode, Status, Transition
+from rendezvous.policy.spot_checks import MAX_WORKERS, Sighting, View, compare, refetch_rate
+from swarm.model import Actor, Address, Refusal, Status
 
 HELD_RUNS: Final = Sql("""
     SELECT fence, worker, address, view, at FROM first_results JOIN workers ON workers.n = first_results.worker
@@ -59,21 +59,20 @@ def judge_result(
     """
     runs = _load_runs(tx, row)
     address = worker.ref.address
-    may_break_tie = len(runs) > 1 and address in tx.rule_cache.trusted
-    if any(run.address == address for run in runs) and not may_break_tie:
-        return _judge_own_repeat(tx, row, item, view, runs)
-    comparison = compare(view, [run.view for run in runs])
+    if any(run.address == address for run in runs):
+        return _judge_own_repeat(tx, worker, row, item, view)
+    comparison = compare(Sighting(address, view), [Sighting(run.address, run.view) for run in runs])
     if comparison.agreed:
         agreed = tuple(runs[index].fence for index in comparison.agreed)
         outvoted = tuple(runs[index].fence for index in comparison.outvoted)
         return msgspec.structs.replace(item, is_right=True, agreed=agreed, alone=outvoted)
-    if runs and not comparison.is_open:
-        return _fail_disputed(tx, row, runs, "a third run matched neither; the function may not be deterministic")
+    if len(runs) + 1 >= MAX_WORKERS:
+        return _fail_disputed(tx, worker, row, "a third run matched neither; the function may not be deterministic")
     obstacle = _hold_for_another_run(tx, worker, row, msgspec.structs.replace(item, waits=dict(view)), runs)
     if obstacle is None:
         return row.status
     if runs:
-        return _fail_disputed(tx, row, runs, obstacle)
+        return _fail_disputed(tx, worker, row, obstacle)
     return msgspec.structs.replace(item, unchecked=obstacle)
 
 
@@ -120,15 +119,16 @@ def _load_runs(tx: Transaction, row: TaskRow) -> list[_Run]:
 
 
 def _judge_own_repeat(
-    tx: Transaction, row: TaskRow, item: DoneItem, view: View, runs: Sequence[_Run]
+    tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, view: View
 ) -> DoneItem | Status | Refusal:
     """Handle a worker's second result for a call. It confirms nothing, and earns no second reward."""
+    runs = _load_runs(tx, row)
     may_wait = row.status is Status.ACTIVE and (row.granted_at or tx.now) < runs[-1].at + PASSED_OVER_S
     if may_wait and _route_to_others(tx, row, {run.address for run in runs}):  # a lost lease had reset the routing
         release_task(tx, row, Actor.LEDGER, detail="a worker cannot confirm its own result")
         return row.status
     if any(run.view != view for run in runs):
-        return _fail_disputed(tx, row, runs, _NO_WORKER)
+        return _fail_disputed(tx, worker, row, _NO_WORKER)
     if row.reward_wei != "0":
         tx.money.forfeit(row, runs[0].fence)
     return msgspec.structs.replace(item, unchecked=_NO_WORKER)
@@ -156,8 +156,6 @@ def _route_to_others(tx: Transaction, row: TaskRow, addresses: set[Address]) -> 
     """
     if row.requirements.has_context:  # a profile or session is bound to its worker
         return False
-    if len(addresses) > 1:  # a trusted worker settles the dispute, even if it is a party to it
-        addresses = addresses - tx.rule_cache.trusted
     addresses = addresses | {tx.worker_by_number(failure.worker).ref.address for failure in row.failures()}
     requirements = row.requirements
     parties = [ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address in addresses]
@@ -170,14 +168,5 @@ def _route_to_others(tx: Transaction, row: TaskRow, addresses: set[Address]) -> 
     return True
 
 
-def _fail_disputed(tx: Transaction, row: TaskRow, runs: Sequence[_Run], cause: str) -> Refusal:
-    """Fail a call whose results have no majority. Nobody is blamed, but its workers are checked more often."""
-    detail = f"two runs of the call returned different results, and {cause}"
-    reset_streaks(tx, [*(run.worker for run in runs), *filter(None, [row.worker])])
-    if row.status is Status.ACTIVE:  # not cancelled in the meantime
-        row.attempts += 1
-        row.lease_until = None
-        row.reason = Reason.DISPUTED.value
-        row.detail = detail
-        tx.transition(row, Transition.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=detail)
-    return Refusal(RefusalCode.RESULT_REFUTED, detail)
+def _fail_disputed(tx: Transaction, worker: WorkerRow, row: TaskRow, cause: str) -> Refusal:
+    return fail_disputed(tx, worker, row, f"two runs of the call returned different results, and {cause}")

@@ -32,6 +32,8 @@ HAS_NO_PAGE: Final = Sql("""
 #: ones.
 _MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
 _SET_REPORT: Final = Sql("UPDATE task_bodies SET report = :report WHERE seq = :seq")
+#: A worker whose result awaits confirmation must not confirm it.
+_RECENTLY_HELD: Final = Sql("SELECT worker, at FROM first_results WHERE seq = :seq AND at > :since")
 _RESTARTED: Final = "the worker restarted"
 
 
@@ -212,10 +214,12 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
     charged = [loss for loss in losses if not loss.restarted or counts_restart(restarts)]
     recent = [loss for loss in charged if tx.now - loss.at < PASSED_OVER_S]
     failures = row.failures() if row.requirements.fault_scope is not None else ()
-    row.passed_until = min((loss.at + PASSED_OVER_S for loss in recent), default=None)
+    held = tx.db.rows(_RECENTLY_HELD, seq=row.seq, since=tx.now - PASSED_OVER_S)
+    tried = [*((loss.worker, loss.at) for loss in recent), *held]
+    row.passed_until = min((at + PASSED_OVER_S for _, at in tried), default=None)
     tx.hosts.place(
         row,
-        passed_over=frozenset(loss.worker for loss in (*recent, *failures)),
+        passed_over=frozenset({worker for worker, _ in tried} | {failure.worker for failure in failures}),
         declined_by=frozenset(),  # their owners may have changed their settings
         disputed=False,
         suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),

@@ -48,6 +48,7 @@ from rendezvous.ledger.tasks.renewals import renew_lease, resume_for_report, res
 from rendezvous.ledger.tasks.reservations import use_reservation
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
 from rendezvous.ledger.tasks.spot_checks import (
+    fail_disputed,
     hold_for_confirmation,
     hold_misread,
     record_passed_check,
@@ -309,6 +310,8 @@ def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: Do
         if is_held:
             hold_misread(tx, worker, row, item)
         return reject_result(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
+    if item.disputed is not None:
+        return fail_disputed(tx, worker, row, item.disputed)
     if is_held:
         return hold_for_confirmation(tx, worker, row, item)
     return _accept(tx, poll, row, item)
@@ -363,12 +366,10 @@ def _describe_completion(row: TaskRow, item: DoneItem) -> None:
         row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
     elif item.same_as is not None:
         row.detail = f"task {item.same_as} has the same page" + (MOVED_DETAIL if item.is_moved else "")
-    elif item.is_unconfirmed and row.requirements.prepaid:
-        row.detail = "not verified by another fetch: it was paid before the root was restored"
-    elif item.is_unconfirmed:
-        row.detail = "not verified by another fetch: the budget, allowance, wallet or gas limit does not cover it"
-    elif item.unchecked is not None:
+    elif item.unchecked is not None and row.requirements.rules.returns_value:
         row.reason, row.detail = UNCONFIRMED, f"the result was not checked: {item.unchecked}"
+    elif item.unchecked is not None and row.detail is None:  # a page with a reason counts as one without rows
+        row.detail = f"not verified by another fetch: {item.unchecked}"
 
 
 def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:

@@ -111,7 +111,8 @@ def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int
         return
     if invents_pages(own, others):
         overruled = sum(fetch.verdict == Verdict.OVERRULED for fetch in own)
-        _ban(tx, worker, f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results")
+        reason = f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results"
+        _ban(tx, worker, row, reason)
     else:
         _pause(tx, worker, row)
 
@@ -166,13 +167,26 @@ def hold_for_confirmation(tx: Transaction, worker: WorkerRow, row: TaskRow, item
     is_first = not tx.db.rows(HELD_RESULTS, seq=row.seq)
     if not _hold(tx, worker, row, item, is_first=is_first):
         return FUNDS_SPENT
-    passed_over = row.requirements.passed_over | {worker.n}
-    if not is_first:  # a trusted worker settles the dispute, even if it is a party to it
-        passed_over = frozenset(number for number in passed_over if not _is_trusted(tx, tx.worker_by_number(number)))
+    parties = {number for _, number, _ in tx.db.rows(HELD_RESULTS, seq=row.seq)}
+    passed_over = row.requirements.passed_over | parties
+    if item.may_repeat:
+        passed_over -= parties - {worker.n}
     row.passed_until = tx.now + PASSED_OVER_S
     tx.hosts.place(row, passed_over=passed_over, disputed=not is_first)
     release_task(tx, row, Actor.LEDGER, detail="waiting for another worker to confirm the result")
     return row.status
+
+
+def fail_disputed(tx: Transaction, worker: WorkerRow, row: TaskRow, detail: str) -> Refusal:
+    """Fail a task whose results have no majority. Nobody is blamed, but its workers are checked more often."""
+    reset_streaks(tx, {worker.n, *(number for _, number, _ in tx.db.rows(HELD_RESULTS, seq=row.seq))})
+    if row.status is Status.ACTIVE:  # not cancelled in the meantime
+        row.attempts += 1
+        row.lease_until = None
+        row.reason = Reason.DISPUTED.value
+        row.detail = detail
+        tx.transition(row, Transition.FAIL, Status.FAILED, Actor.LEDGER, reason=row.reason, detail=detail)
+    return Refusal(RefusalCode.RESULT_REFUTED, detail)
 
 
 def hold_misread(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> None:
@@ -215,7 +229,7 @@ def reject_result(
     record_lost_lease(tx, worker.n)
     ((failures,),) = tx.db.rows(COUNT_FAILED_CHECKS, worker=worker.n, since=tx.now - WINDOW_S)
     if should_ban(failures):
-        _ban(tx, worker, f"{failures} of its results failed spot checks; most recently: {why}")
+        _ban(tx, worker, row, f"{failures} of its results failed spot checks; most recently: {why}")
     return refusal
 
 
@@ -232,10 +246,12 @@ def _retry_elsewhere(tx: Transaction, worker: WorkerRow, row: TaskRow, reason: s
         tx.transition(row, Transition.RELEASE, Status.PENDING, Actor.LEDGER, reason=row.reason, detail=reason)
 
 
-def _ban(tx: Transaction, worker: WorkerRow, reason: str) -> None:
-    """Quarantine a worker on all hosts."""
-    if _quarantine(tx, worker, EVERYWHERE, reason):
-        for row in tx.held(worker.n):
+def _ban(tx: Transaction, worker: WorkerRow, reported: TaskRow, reason: str) -> None:
+    """Quarantine a worker on all hosts, and release its tasks except for the one whose report is being handled."""
+    if not _quarantine(tx, worker, EVERYWHERE, reason):
+        return
+    for row in tx.held(worker.n):
+        if row.seq != reported.seq:
             release_task(tx, row, Actor.LEDGER, detail=f"its worker is quarantined: {reason}")
 
 

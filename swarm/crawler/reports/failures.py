@@ -24,6 +24,7 @@ from swarm.wire import JobView
 ADVICE: Final = {
     "address_refused": "pass `--allow-private on` to crawl localhost and private networks",
     "blocked": "the site is blocking or rate-limiting the crawler",
+    "disputed": "a worker may be behind a web filter; add another worker, or stop the one that is",
     "forbidden": "skip pages that are not public with `--exclude`, or log in with `--login`, `--cookie` or `--header`",
     "login_failed": "once the cause is fixed, run the command again",
     "login_required": "log in with `--login`, or pass a current session with `--cookie` or `--header`",

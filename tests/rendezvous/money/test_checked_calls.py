@@ -145,12 +145,12 @@ def test_retry_of_a_disputed_call_pays_only_the_new_runs(world: World, settle: S
     assert (rewards(world), spent(world)) == ({ALICE: 1, BOB: 1}, 2)
 
 
-def test_trusted_worker_breaks_a_tie_by_running_the_call_again(world: World) -> None:
-    start(world, ALICE, DAVE)
-    assert [run(world, ALICE, WRONG), run(world, DAVE)] == [PENDING] * 2
-    assert world.claim(ALICE) == []
-    assert run(world, DAVE) is COMPLETED
-    assert rewards(world) == {DAVE: 2}
+def test_trusted_worker_does_not_settle_its_own_dispute(world: World) -> None:
+    start(world, ALICE, BOB, DAVE)
+    assert [run(world, ALICE), run(world, DAVE, WRONG)] == [PENDING] * 2
+    assert world.claim(DAVE) == []
+    assert run(world, BOB) is COMPLETED
+    assert rewards(world) == {ALICE: 1, BOB: 1}
 
 
 def test_call_is_accepted_unchecked_when_the_funds_are_spent(world: World) -> None:
@@ -231,7 +231,6 @@ def test_lost_lease_does_not_let_a_worker_confirm_itself(world: World) -> None:
     start(world, ALICE, BOB, CAROL)
     run(world, ALICE, WRONG)
     lose_lease_of_bob(world)
-    assert run(world, ALICE, WRONG) is PENDING
     assert world.claim(ALICE) == []
     assert [run(world, CAROL), run(world, BOB)] == [PENDING, COMPLETED]
     assert rewards(world) == {BOB: 1, CAROL: 1}
@@ -241,7 +240,7 @@ def test_trusted_worker_cannot_confirm_its_own_undisputed_result(world: World) -
     start(world, DAVE, BOB, CAROL)
     run(world, DAVE)
     lose_lease_of_bob(world)
-    assert [run(world, DAVE), run(world, CAROL)] == [PENDING, COMPLETED]
+    assert (world.claim(DAVE), run(world, CAROL)) == ([], COMPLETED)
     assert rewards(world) == {DAVE: 1, CAROL: 1}
 
 

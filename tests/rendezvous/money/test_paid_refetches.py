@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from harness.endless_site import EndlessSite
 from harness.ledger import ALICE, BOB, CAROL, DAVE, World, check_consistency, new_task
-from rendezvous.api.families.spot_checks import cross_check
+from rendezvous.api.families.refetches import cross_check
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, RemoveWorker, Submit
@@ -62,8 +62,8 @@ def report_page(world: World, worker: WorkerRef, lease: LeaseRef, title: str = T
     item = DoneItem(task=lease.task, fence=lease.fence, cid=raw_cid(bytes(lease.fence)), size_bytes=1, **fields)
     task = world.reader.spot_check_tasks(worker, [lease.task])[1][lease.task]
     others = {other.address for other in WORKERS}
-    item = cross_check(item, task, [{"title": title}], worker=worker.address, others=others, is_first=not task.previous)
-    checks = {name: getattr(item, name) for name in ("waits", "agreed", "alone", "is_unconfirmed")}
+    item = cross_check(item, task, [{"title": title}], worker=worker.address, others=others)
+    checks = {name: getattr(item, name) for name in ("waits", "agreed", "alone", "unchecked", "may_repeat", "disputed")}
     return world.complete(worker, lease, item.cid, is_right=True, **checks, **fields)
 
 
@@ -173,15 +173,16 @@ def test_crawl_leaves_room_for_refetches(world: World) -> None:
 
 
 @pytest.mark.parametrize("limit", ["budget", "allowance"])
-def test_page_is_marked_as_unverified_when_the_funds_are_spent(world: World, limit: str) -> None:
+def test_disagreement_stays_undecided_when_the_funds_are_spent(world: World, limit: str) -> None:
     world.apply(SetAllowance(owner="owner", amount_wei=2 * REWARD if limit == "allowance" else 100 * REWARD))
     limits = {"budget_wei": 2 * REWARD} if limit == "budget" else {}
     (task,) = world.submit(new_task(reward_wei=REWARD), acceptance="spot-check", **limits)
     fetch(world, ALICE)
-    assert fetch(world, BOB, GOLD) is Status.COMPLETED
-    cause = "the budget, allowance, wallet or gas limit does not cover it"
-    assert world.task(task).detail == f"not verified by another fetch: {cause}"
-    assert (rewards(world), spent(world)) == ({ALICE: 1, BOB: 1}, 2)
+    fetch(world, BOB, GOLD)
+    view = world.task(task)
+    assert (view.status, view.reason) == (Status.FAILED, "disputed")
+    assert (view.detail or "").endswith("the budget, allowance, wallet or gas limit does not cover it")
+    assert (rewards(world), spent(world)) == ({}, 0)
 
 
 def test_ledger_rejects_a_refetch_that_a_concurrent_one_made_unaffordable(world: World) -> None:

@@ -9,8 +9,11 @@ from rendezvous.policy.spot_checks import (
     BAN_S,
     WINDOW_S,
     Comparison,
+    Sighting,
+    Step,
     agree,
     check_rate,
+    choose_step,
     compare,
     is_suspect,
     refetch_rate,
@@ -43,21 +46,54 @@ def test_results_agree_if_half_of_fields_match() -> None:
     assert not agree(tea, {})
 
 
-def test_majority_wins_and_three_way_split_penalises_nobody() -> None:
-    one, two, three = {"title": "a"}, {"title": "b"}, {"title": "c"}
-    assert compare(one, []) == Comparison()
-    assert compare(one, [one]) == Comparison(agreed=(0,))
-    assert compare(two, [one]) == Comparison(is_open=True)
-    assert compare(one, [one, two]) == Comparison(agreed=(0,), outvoted=(1,))
-    assert compare(two, [one, two]) == Comparison(agreed=(1,), outvoted=(0,))
-    assert compare(three, [one, two]) == Comparison()
+def see(history: str) -> list[Sighting]:
+    """Parse fetches such as ``a1 b2``, in which workers a and b see versions 1 and 2. ``!`` is a portal's page."""
+    return [
+        Sighting(worker, {"title": version} if version == "!" else {"title": version, "price": version})
+        for worker, version in history.split()
+    ]
 
 
-def test_three_way_split_with_a_suspect_gets_a_fourth_fetch() -> None:
-    one, two, three, four = ({"title": title} for title in "abcd")
-    assert compare(three, [one, two], has_suspect=True) == Comparison(is_open=True)
-    assert compare(three, [one, two, three], has_suspect=True) == Comparison(agreed=(2,), outvoted=(0, 1))
-    assert compare(four, [one, two, three], has_suspect=True) == Comparison()
+@pytest.mark.parametrize(
+    ("history", "comparison"),
+    [
+        ("a1", Comparison()),
+        ("a1 a1", Comparison()),
+        ("a1 b2 a1", Comparison()),
+        ("a1 b2 c3", Comparison()),
+        ("a1 b1", Comparison(agreed=(0,))),
+        ("a1 b2 c1", Comparison(agreed=(0,), outvoted=(1,))),
+        ("a1 b2 a2", Comparison(agreed=(1,), outvoted=(0,))),
+    ],
+)
+def test_only_another_worker_confirms_a_result(history: str, comparison: Comparison) -> None:
+    *earlier, latest = see(history)
+    assert compare(latest, earlier) == comparison
+
+
+@pytest.mark.parametrize(
+    ("history", "available", "step"),
+    [
+        ("a1", "a", Step.GIVE_UP),
+        ("a1 a1", "ab", Step.ASK_OUTSIDER),
+        ("a1 b! a1", "abc", Step.ASK_OUTSIDER),
+        ("a1 b!", "ab", Step.ASK_PARTY),
+        ("a1 b!", "b", Step.GIVE_UP),
+        ("a1 b! a1 b! a1 b!", "ab", Step.GIVE_UP),
+        ("a1 b2 a1 b2 a1 b2", "ab", Step.GIVE_UP),
+        ("a1 b2 a3", "ab", Step.ASK_PARTY),
+        ("a1 b2 a3 b4", "ab", Step.ACCEPT),
+        ("a1 b2 a3 b2", "ab", Step.ASK_PARTY),
+        ("a1 b2 c3", "abc", Step.ACCEPT),
+        ("a1 b2 c!", "abc", Step.ASK_PARTY),
+        ("a1 b2 c! a3", "abc", Step.ACCEPT),
+        ("t1 b2 c3", "tbc", Step.ASK_PARTY),
+        ("t1 b2 c3 t4", "tbc", Step.ACCEPT),
+        ("t! b1 t!", "tb", Step.ASK_PARTY),
+    ],
+)
+def test_differing_fetches_are_accepted_only_if_the_page_changes(history: str, available: str, step: Step) -> None:
+    assert choose_step(see(history), available=set(available), trusted={"t"}) is step
 
 
 def test_outvoted_penalty_accumulates_up_to_limit() -> None:

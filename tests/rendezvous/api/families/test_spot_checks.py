@@ -12,11 +12,11 @@ import orjson
 import pytest
 
 from harness.api import ApiHarness, Worker, running_api
-from rendezvous.api.families.spot_checks import cross_check, digest_fields, rows_of
-from rendezvous.crawler.page_parser import MAX_QUEUE_WAIT_S
+from rendezvous.api.families.refetches import cross_check
+from rendezvous.api.families.spot_checks import MAX_CHECK_S, rows_of
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
-from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, REFETCH_UNTIL
+from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, MAX_FETCHES, REFETCH_UNTIL
 from rendezvous.store.manifests import load_manifest
 from rendezvous.wiring import new_trusted_invite
 from swarm import __version__
@@ -132,7 +132,7 @@ async def test_checks_beyond_time_budget_are_deferred(tmp_path: Path) -> None:
         await submit(api, 3)
         alice = await scraper(api, "alice")
         results = [await result(api, alice, grant, [RIGHT]) for grant in await take(api, alice, 3)]
-        api.server.checks._clock = itertools.count(step=MAX_QUEUE_WAIT_S / 2).__next__  # simulates slow checks
+        api.server.checks._clock = itertools.count(step=MAX_CHECK_S / 2).__next__  # simulates slow checks
         outcomes = (await alice.poll(done=results))["outcomes"]
         assert [item.get("status") for item in outcomes] == ["completed", "completed", None]
         assert outcomes[-1]["error"]["code"] == "rate_limited"
@@ -405,25 +405,81 @@ async def test_third_worker_breaks_tie(tmp_path: Path) -> None:
         assert await passed_checks(api) == {alice.address: 1, mallory.address: 0, bob.address: 1}
 
 
+async def fetch(api: ApiHarness, worker: Worker, *, is_blocked: bool = False) -> str:
+    """Claim a page and report it, or a portal's page. Return the task's status, or the error code."""
+    rows, page = ([{"title": "Blocked", "price": None}], b"<h1>Blocked</h1>") if is_blocked else ([RIGHT], TEA)
+    outcome = await report(api, worker, *await take(api, worker), rows, page)
+    return str(outcome.get("status") or outcome["error"]["code"])
+
+
+async def add_trusted(api: ApiHarness, name: str) -> Worker:
+    secret, op = new_trusted_invite(expires_in_s=60)
+    await api.server.ledger.call(op)
+    await api.worker(name, invite=secret)
+    return await scraper(api, name)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("by_invite", [False, True])
-async def test_trusted_worker_settles_dispute_by_fetching_twice(tmp_path: Path, by_invite: bool) -> None:
-    async with running_api(tmp_path / "keys") as api:
-        address = (await api.worker("trent")).address
-    async with running_api(tmp_path / "root", trusted_worker=() if by_invite else (address,)) as api:
-        if by_invite:
-            secret, op = new_trusted_invite(expires_in_s=60)
-            await api.server.ledger.call(op)
-            await api.worker("trent", invite=secret)
+async def test_trusted_worker_is_preferred_for_the_dispute_of_others(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
         (task,) = await submit(api)
-        trent, mallory, bob = [await scraper(api, name) for name in ("trent", "mallory", "bob")]
-        await report(api, trent, *await take(api, trent), [RIGHT])
-        gold = b"<h1>Gold</h1><p class=price>1</p>"
-        await report(api, mallory, *await take(api, mallory), [{"title": "Gold", "price": 1}], gold)
+        trent = await add_trusted(api, "trent")
+        alice, portal, bob = [await scraper(api, name) for name in ("alice", "portal", "bob")]
+        assert [await fetch(api, alice), await fetch(api, portal, is_blocked=True)] == ["pending"] * 2
         assert "grants" not in await bob.poll(want=1)
         assert "a trusted worker is preferred" in str((await api.operator.get(f"/v1/tasks/{task}/why")).data)
-        assert (await report(api, trent, *await take(api, trent), [RIGHT]))["status"] == "completed"
-        assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == {mallory.address}
+        assert await fetch(api, trent) == "completed"
+        assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == {portal.address}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_trusted", [False, True])
+async def test_undecided_disagreement_is_a_gap(tmp_path: Path, database: str, is_trusted: bool) -> None:
+    async with running_api(tmp_path, ledger=database, host_rate=0) as api:
+        (task,) = await submit(api)
+        alice = await scraper(api, "alice")
+        portal = await (add_trusted if is_trusted else scraper)(api, "portal")
+        outcomes = []
+        for worker in [alice, portal] * (MAX_FETCHES // 2):
+            outcomes.append(await fetch(api, worker, is_blocked=worker is portal))
+            assert "grants" not in await worker.poll(want=1)
+        assert outcomes == [*["pending"] * (MAX_FETCHES - 1), "result_refuted"]
+
+        view = (await api.operator.get(f"/v1/tasks/{task}")).data
+        assert (view["status"], view["reason"], view.get("result")) == ("failed", "disputed", None)
+        assert "saw different pages, and no further fetch decided" in view["detail"]
+        findings = (await api.operator.get(f"/v1/jobs/{view['job']}/report")).data["findings"]
+        assert ("disputed", "gap", 1) in [(one["code"], one["severity"], one["count"]) for one in findings]
+        assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == set()
+
+
+@pytest.mark.slow
+async def test_restart_of_the_second_worker_does_not_end_a_check(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        (task,) = await submit(api)
+        portal, alice, bob = [await scraper(api, name) for name in ("portal", "alice", "bob")]
+        assert await fetch(api, portal, is_blocked=True) == "pending"
+        await take(api, alice)
+        alice.boot = "restarted"
+        await alice.poll(hello=SCRAPER)
+        assert "grants" not in await portal.poll(want=1)
+        assert [await fetch(api, alice), await fetch(api, bob)] == ["pending", "completed"]
+        assert await read_rows(api, task) == [RIGHT]
+
+
+@pytest.mark.slow
+async def test_restart_of_the_root_does_not_end_a_check(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        (task,) = await submit(api)
+        portal, _, _ = [await scraper(api, name) for name in ("portal", "alice", "bob")]
+        assert await fetch(api, portal, is_blocked=True) == "pending"
+    async with running_api(tmp_path, ledger=database) as api:
+        portal = await scraper(api, "portal")
+        assert await fetch(api, portal, is_blocked=True) == "rate_limited"
+        alice, bob = await scraper(api, "alice"), await scraper(api, "bob")
+        assert await fetch(api, portal, is_blocked=True) == "pending"
+        assert [await fetch(api, alice), await fetch(api, bob)] == ["pending", "completed"]
+        assert await read_rows(api, task) == [RIGHT]
 
 
 @pytest.mark.slow
@@ -443,18 +499,14 @@ async def passed_checks(api: ApiHarness) -> dict[str, int]:
     return {item["address"]: item.get("found_right", 0) for item in workers}
 
 
-def test_worker_that_does_not_render_is_outvoted() -> None:
-    item = DoneItem(task="", fence=3, cid=raw_cid(TEA), size_bytes=0)
-
-    def check(rows, worker, previous=(), spec=SPEC | {"render": "always"}):
-        task = CheckedTask(kind="scrape", urls=(), spec=spec, requires=Requires(), previous=previous)
-        return cross_check(item, task, rows, worker=worker, others={"alice", "bob", "carol"}, is_first=not previous)
-
-    assert check([], "alice", spec=SPEC).waits is None
-    assert check([], "alice").waits == {}
-    assert check([RIGHT], "bob", [(1, "alice", {})]).waits == digest_fields([RIGHT])
-    last = check([RIGHT], "carol", [(1, "alice", {}), (2, "bob", digest_fields([RIGHT]))])
-    assert (last.waits, last.agreed, last.alone) == (None, (2,), (1,))
+async def test_page_without_values_is_fetched_again(tmp_path: Path) -> None:
+    """A worker that skips the browser, or that gets a portal, stores a genuine page without the fields."""
+    async with running_api(tmp_path) as api:
+        (task,) = await submit(api)
+        portal, alice, bob = [await scraper(api, name) for name in ("portal", "alice", "bob")]
+        await report(api, portal, *await take(api, portal), [{"title": None, "price": None}], b"<p>Sign in</p>")
+        assert [await fetch(api, alice), await fetch(api, bob)] == ["pending", "completed"]
+        assert await read_rows(api, task) == [RIGHT]
 
 
 @pytest.mark.parametrize("is_paid", [True, False])
@@ -462,5 +514,5 @@ def test_result_paid_by_voucher_is_not_fetched_again(is_paid: bool) -> None:
     """The root accepted this result before a restore, so a second fetch would be paid twice."""
     item = DoneItem(task="", fence=1, cid=raw_cid(TEA), size_bytes=0, accepted=is_paid)
     task = CheckedTask(kind="scrape", urls=(), spec=SPEC, requires=Requires(), on_channels=True)
-    actual = cross_check(item, task, [RIGHT], worker="alice", others={"bob"}, is_first=True)
+    actual = cross_check(item, task, [RIGHT], worker="alice", others={"bob"})
     assert (actual.waits is None) is is_paid
