@@ -24,6 +24,7 @@ FRAME_SEPARATOR: Final = " > "
 
 _RETURNED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
 _PRIVATE_ADDRESS: Final = re.compile(r" is (?:(?:\S+, )?a [\w -]+ address|a name in a private network)")
+_UNCHECKED_PAGES: Final = re.compile(r"earlier pages of worker (0x\w{40}) in doubt: (\d{1,9})")
 _TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 _ANY_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
 
@@ -38,6 +39,17 @@ def read_any_status(detail: str) -> int | None:
     """Return the first HTTP status in a detail, in the wording of any release."""
     match = _ANY_STATUS.search(detail)
     return int(match[1]) if match else None
+
+
+def add_unchecked_pages(detail: str | None, counts: Iterable[tuple[str, int]]) -> str | None:
+    """Extend a task's detail with the number of pages that each worker had completed before it failed a check."""
+    notes = [f"earlier pages of worker {worker} in doubt: {count}" for worker, count in counts]
+    return "; ".join(filter(None, (detail, *notes))) if notes else detail
+
+
+def read_unchecked_pages(detail: str) -> list[tuple[str, int]]:
+    """Return the counts that ``add_unchecked_pages`` has added."""
+    return [(worker, int(count)) for worker, count in _UNCHECKED_PAGES.findall(detail)]
 
 
 def is_unresolved_host(detail: str) -> bool:
@@ -57,7 +69,7 @@ def names_proxy(detail: str) -> bool:
 
 def is_permanent_redirect(detail: str) -> bool:
     """Return whether the URL of a duplicate redirects permanently to the original's."""
-    return detail.endswith(MOVED_DETAIL)
+    return MOVED_DETAIL in detail
 
 
 def read_original_task(detail: str) -> str | None:
@@ -70,7 +82,7 @@ def read_baseline_url(detail: str) -> tuple[str | None, bool]:
     """Return the other URL under which the baseline had a page, and whether only their texts are known to match."""
     for prefix in (SAME_PAGE_DETAIL, SAME_TEXT_DETAIL):
         if detail.startswith(prefix):
-            return detail.removeprefix(prefix), prefix == SAME_TEXT_DETAIL
+            return detail.removeprefix(prefix).partition("; ")[0], prefix == SAME_TEXT_DETAIL
     return None, False
 
 

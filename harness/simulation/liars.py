@@ -180,7 +180,7 @@ class _Run:
             leases = self.world.claim(ref, want=self._swarm.slots)
             items = [self._fetch(ref, lease.task, lease.fence) for lease in leases]
             if items:
-                self.world.poll(ref, done=tuple(await self._checks.check(items, worker=ref)))
+                self.world.poll(ref, done=tuple(await self._checks.check(items, worker=ref, boot="")))
         for quarantine in self.world.reader.quarantines(now=self.world.now):
             stats = self._workers[quarantine.worker]
             stats.banned_after = len(stats.fetches)

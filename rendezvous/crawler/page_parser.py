@@ -1,4 +1,4 @@
-"""The root's parser subprocess, which re-parses stored pages for spot checks and repairs at low priority."""
+"""The root's parser subprocess, which re-parses stored pages for spot checks and repairs."""
 
 from __future__ import annotations
 
@@ -49,6 +49,12 @@ class PageParser:
         self._niceness: Final = niceness
         self._lock: Final = asyncio.Lock()
         self._process: ParserProcess | None = None
+
+    def warm_up(self) -> None:
+        """Start the process ahead of its first request."""
+        if self._process is None:
+            with contextlib.suppress(OSError):  # the first request reports it
+                self._process = ParserProcess(niceness=self._niceness)
 
     async def parse(self, request: Mapping[str, Any], page: bytes) -> tuple[dict[str, Any], bytes] | None:
         """Return the head and body of the parser's response, or None if it timed out or crashed.

@@ -264,6 +264,7 @@ def _build_item(
         signed=signed,
         links=next((outcome.links for outcome in manifest.outcomes if outcome.links is not None), None),
         has_news=manifest.is_payable,
+        is_extracted=any(outcome.url and outcome.record_count is not None for outcome in manifest.outcomes),
         executor_version=manifest.versions.get(manifest.kind),
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),

@@ -297,6 +297,7 @@ class PollHandler:
         if not result.outdated:  # the ledger does not tell a previous boot about pauses
             self._fleet.paused = result.paused
         result = await self._prepare_grants(worker, result)
+        self._checks.prepare(result.granted, worker=worker.ref)
         self._update_worker(worker, poll, result)
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
@@ -335,7 +336,7 @@ class PollHandler:
                 received=received,
             )
             with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
-                checked = await self._checks.check(checked, worker=worker.ref)
+                checked = await self._checks.check(checked, worker=worker.ref, boot=poll.boot)
             return await add_follow_ups(checked, worker.ref, self._services, received)
 
         if self._store.is_local:

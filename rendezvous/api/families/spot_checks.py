@@ -1,19 +1,19 @@
 """Spot checks, which extract a result's rows again from its stored pages and compare them.
 
-Only a sample of results is checked, and only in jobs with ``acceptance: spot-check``; other jobs have no overhead. A
-result that cannot be checked, for example because its task kind extracts no rows, is accepted. Some results are also
-held back until a second worker has fetched the same page, or has run the same function call.
+A shrinking sample of every untrusted worker's pages is parsed again. In jobs with ``acceptance: spot-check``, some
+results are also held back until a second worker has fetched the same page, or has run the same function call. A result
+that cannot be checked, for example because its task kind extracts no rows, is accepted.
 
-Another version of an executor may read a page differently, and any worker can claim to run one. Every such result is
-therefore checked, and the requester gets the root's rows instead of any that differ. Values that are not on the page
-are rejected and not paid, but do not count towards a ban. An unapproved version gets no allowance.
+Another version of an executor or of its libraries may read a page differently, so the requester gets the root's rows
+instead of any that differ. Values that are not on the page are rejected and not paid. They count towards a ban, unless
+the worker runs another approved version.
 """
 
 from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -21,6 +21,7 @@ import attrs
 import msgspec
 import orjson
 import structlog
+from cachetools import LRUCache
 
 from rendezvous.api.families.call import AWAITS_WORKERS, CallSampler
 from rendezvous.api.families.refetches import cross_check, mark_misread
@@ -29,12 +30,12 @@ from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem
+from rendezvous.ledger.models.ops import DoneItem, Granted
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.policy.families import CALL, PAGE, choose_rules
 from rendezvous.policy.retry import PASSED_OVER_S
-from rendezvous.policy.spot_checks import check_rate, refetch_rate
+from rendezvous.policy.spot_checks import REFETCH_UNTIL, check_rate, refetch_rate
 from rendezvous.store.manifests import load_manifest
 from rendezvous.store.port import RootStore
 from swarm.api.results import MAX_CONTENT_BYTES
@@ -46,6 +47,7 @@ from swarm.model import Address, Cid, Refusal, RefusalCode, TaskId
 from swarm.process.lazy import lazy_instance
 from swarm.urls.canonical import host_of
 from swarm.web.encodings import charset_of
+from swarm.wire import TaskBody
 
 if TYPE_CHECKING:
     from rendezvous.crawler.page_parser import PageParser
@@ -59,6 +61,8 @@ MAX_QUOTED_CHARACTERS: Final = 60
 VALIDATION_FIELDS: Final = frozenset({"_reason", "_detail"})
 #: Maximum number of values to search for in a page.
 MAX_SEARCHED_VALUES: Final = 1_000
+#: The number of worker boots whose checks are remembered. A forgotten worker is checked like a new one.
+MAX_RECORDS: Final = 20_000
 #: The time that one poll may spend on checks. The worker's other leases are waiting for its response.
 MAX_CHECK_S: Final = 5.0
 #: The response when the checker is busy. The worker reports the result again after two seconds.
@@ -85,12 +89,22 @@ class Difference:
         may_be_misread: whether every reported value appears somewhere on the page, which suggests a parsing difference.
         expected: the page's rows, if the result is well-formed and only its rows differ.
         is_excused: whether values that are not on the page may come from another version of the executor.
+        is_amended: whether the result is accepted with the root's rows instead of its own.
     """
 
     description: str = ""
     may_be_misread: bool = False
     expected: PageRows | None = None
     is_excused: bool = False
+    is_amended: bool = False
+
+
+@attrs.define
+class _ParserRecord:
+    """The checks of one boot of a worker, in jobs without second fetches. A restart may have changed its parser."""
+
+    streak: int = 0
+    has_unchecked: bool = False
 
 
 class SpotChecks:
@@ -122,28 +136,85 @@ class SpotChecks:
         self._chance: Final = chance
         self._clock: Final = clock
         self._calls: Final = CallSampler(ledger, store, fleet, chance=chance, clock=clock)
-        self._parser: Final[PageParser] = lazy_instance("rendezvous.crawler.page_parser:PageParser")
+        self._parser: Final[PageParser] = lazy_instance("rendezvous.crawler.page_parser:PageParser", niceness=0)
+        self._records: Final[LRUCache[tuple[WorkerRef, str], _ParserRecord]] = LRUCache(MAX_RECORDS)
 
     async def aclose(self) -> None:
         """Stop the parser process."""
         await self._parser.aclose()
 
-    async def check(self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef) -> list[DoneItem | Refusal]:
+    def prepare(self, granted: Iterable[Granted], *, worker: WorkerRef) -> None:
+        """Start the parser if these grants will need it, so that its imports overlap with the first download."""
+        if worker.address not in self._fleet.trusted and any(_extracts_rows(grant.task) for grant in granted):
+            self._parser.warm_up()
+
+    async def check(
+        self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef, boot: str
+    ) -> list[DoneItem | Refusal]:
         """Spot-check a sample of the results, and return all of them with any verdicts attached.
 
         Raises:
             SwarmError: the ledger or the store is unavailable.
         """
+        results = list(reported)
         tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
-        if not tasks or not self._ledger.has_spot_checks:
-            return list(reported)
-        passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
-        calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
-        pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
-        reported = await self._calls.sample(reported, calls, passed)
-        if not pages:
-            return reported
-        return await self._check_pages(reported, pages, worker, passed)
+        candidates: Mapping[TaskId, CheckedTask] = {}
+        if tasks and self._ledger.has_spot_checks:
+            passed, candidates = await self._ledger.read(
+                lambda reader: reader.spot_check_tasks(worker, tasks), brief=True
+            )
+            calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
+            pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
+            results = await self._calls.sample(results, calls, passed)
+            if pages:
+                results = await self._check_pages(results, pages, worker, passed)
+        others = {
+            index: item
+            for index, item in enumerate(results)
+            if isinstance(item, DoneItem) and item.is_extracted and item.task not in candidates
+        }
+        if others and worker.address not in self._fleet.trusted:
+            for index, checked in (await self._check_rows(others, worker, boot)).items():
+                results[index] = checked
+        return results
+
+    async def _check_rows(
+        self, items: Mapping[int, DoneItem], worker: WorkerRef, boot: str
+    ) -> dict[int, DoneItem | Refusal]:
+        """Parse a sample of the pages again, and return their results by the same keys.
+
+        The pages are taken in the order of their chances, so that a mismatch extends the sample to the rest.
+        """
+        record = self._records.setdefault((worker, boot), _ParserRecord())
+        draws = sorted((self._chance(), index) for index in items)
+        tasks: Mapping[TaskId, CheckedTask] = {}
+        if draws[0][0] < check_rate(record.streak):
+            ids = [item.task for item in items.values()]
+            _, tasks = await self._ledger.read(
+                lambda reader: reader.spot_check_tasks(worker, ids, acceptance="trust"), brief=True
+            )
+        results: dict[int, DoneItem | Refusal] = {}
+        started_at = self._clock()
+        for chance, index in draws:
+            item = items[index]
+            if chance >= check_rate(record.streak):
+                record.has_unchecked = True
+            elif self._clock() - started_at > MAX_CHECK_S:
+                results[index] = RETRY_LATER
+            elif item.task in tasks:
+                results[index] = await self._check_sample(item, tasks[item.task], worker.address, record)
+        return results
+
+    async def _check_sample(
+        self, item: DoneItem, task: CheckedTask, worker: Address, record: _ParserRecord
+    ) -> DoneItem | Refusal:
+        difference = await self._parse_again(item, task, []) or Difference()
+        if isinstance(difference, Refusal):
+            return difference
+        record.streak = 0 if difference.description or difference.is_amended else record.streak + 1
+        if difference.description:
+            return _refute(item, difference, worker, follows_unchecked=record.has_unchecked)
+        return item
 
     async def _check_pages(
         self,
@@ -188,7 +259,7 @@ class SpotChecks:
         if isinstance(difference, Refusal):
             return difference
         if difference is not None and difference.description:
-            item = _refute(item, difference, worker)
+            item = _refute(item, difference, worker, follows_unchecked=passed > REFETCH_UNTIL)
             if not difference.may_be_misread:
                 return item
             return mark_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
@@ -249,9 +320,7 @@ class SpotChecks:
         Raises:
             ParserBusy: the check should be retried later.
         """
-        from swarm.crawler.extract.fields import AUTO, source_of
-
-        if task.kind not in (SCRAPE, CRAWL) or not task.spec.get("extract"):
+        if not _extracts_rows(task):
             return None
         is_conclusive = False
         outcomes: list[UrlOutcome] = []
@@ -266,13 +335,12 @@ class SpotChecks:
                 is_conclusive = is_conclusive or difference is not None
                 if difference is None or not difference.description:
                     outcomes.append(outcome)
-                elif not is_other_version or difference.expected is None:
+                elif difference.expected is None:
                     return difference
-                # Automatic rows have values that no page needs to contain, such as a currency code.
-                elif difference.may_be_misread or source_of(task.spec.get("each") or "") == AUTO:
+                elif _may_amend(difference, outcome, task, is_other_version=is_other_version):
                     outcomes.append(_amend(outcome, difference.expected, blocks))
                 else:
-                    return attrs.evolve(difference, is_excused=True)
+                    return attrs.evolve(difference, is_excused=is_other_version)
         except (ContentMismatch, MalformedInput):  # the stored data was corrupted after verification
             return None
         if tuple(outcomes) != manifest.outcomes:
@@ -281,6 +349,7 @@ class SpotChecks:
             from rendezvous.ledger.crawler.repairs import SaveRepairedResults
 
             await self._ledger.call(SaveRepairedResults(job=task.job, results={item.cid: amended.cid}))
+            return Difference(is_amended=True)
         return Difference() if is_conclusive else None
 
     async def _is_approved(self, item: DoneItem, task: CheckedTask) -> bool:
@@ -301,7 +370,7 @@ class SpotChecks:
             return None  # that crawl had its own checks
         if records is None and (task.kind == SCRAPE or "html" not in content_type):
             return None if task.kind == CRAWL else Difference("the result has no rows")
-        if records is None and is_paginated(task.spec) and (outcome.status or 0) >= 400:
+        if records is None and is_paginated(task.spec) and outcome.body is None:
             return None  # past the last page
         if outcome.body is None:
             return None if outcome.change == "gone" else Difference(f"the page {outcome.url} was not stored")
@@ -363,12 +432,33 @@ class SpotChecks:
         return response is None or response[0].get("mentions", True)
 
 
-def _refute(item: DoneItem, difference: Difference, worker: Address) -> DoneItem:
+def _refute(item: DoneItem, difference: Difference, worker: Address, *, follows_unchecked: bool) -> DoneItem:
     """Mark a result as rejected, and drop its links, which may be fabricated too."""
     details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
     log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
-    is_lenient = difference.may_be_misread or difference.is_excused
-    return msgspec.structs.replace(item, refuted=difference.description, may_be_misread=is_lenient, links=None)
+    return msgspec.structs.replace(
+        item,
+        refuted=difference.description,
+        may_be_misread=difference.may_be_misread or difference.is_excused,
+        follows_unchecked=follows_unchecked and not difference.is_excused,
+        links=None,
+    )
+
+
+def _extracts_rows(task: CheckedTask | TaskBody) -> bool:
+    return task.kind in (SCRAPE, CRAWL) and bool(task.spec.get("extract"))
+
+
+def _may_amend(difference: Difference, outcome: UrlOutcome, task: CheckedTask, *, is_other_version: bool) -> bool:
+    """Return whether a difference may be an honest reading of the page, so that the root's rows simply replace it."""
+    from swarm.crawler.extract.fields import AUTO, source_of
+
+    if is_other_version:  # automatic rows have values that no page needs to contain, such as a currency code
+        return difference.may_be_misread or source_of(task.spec.get("each") or "") == AUTO
+    if task.is_spot_checked or not difference.may_be_misread or difference.expected is None:
+        return False
+    # A parser that loses rows may lose links too, so another worker gets one chance at the page.
+    return task.was_refuted or difference.expected.valid == (outcome.record_count or 0)
 
 
 def _names_other_version(item: DoneItem, task: CheckedTask) -> bool:

@@ -104,7 +104,7 @@ async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refus
         store=server.store,
         ledger=server.ledger,
     )
-    checked = await server.checks.check(checked, worker=worker.ref)
+    checked = await server.checks.check(checked, worker=worker.ref, boot=worker.boot)
     (item,) = await add_follow_ups(checked, worker.ref, Services(server.ledger, server.store))
     if isinstance(item, Refusal):
         return item

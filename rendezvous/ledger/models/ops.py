@@ -199,12 +199,16 @@ class DoneItem(Value, frozen=True, kw_only=True):
     opt_out: str | None = None
     #: False if nothing new had to be fetched, in which case the reward is refunded.
     has_news: bool = True
+    #: The worker says that it has looked for rows in a page.
+    is_extracted: bool = False
     #: The spot check passed: the rows match the stored page.
     is_right: bool = False
     #: The mismatch found by a failed spot check. The result is discarded and another worker runs the task.
     refuted: str | None = None
     #: The mismatched values appear elsewhere on the page, so the worker may have a different parser version.
     may_be_misread: bool = False
+    #: The mismatch casts doubt on earlier results of the worker, which were accepted without a check.
+    follows_unchecked: bool = False
     #: The extracted fields (``rendezvous.policy.spot_checks.View``), if a second worker must confirm the result.
     waits: dict[str, str] | None = None
     #: The fences of the grants whose results agreed, and of those that were outvoted.

@@ -20,7 +20,7 @@ from rendezvous.ledger.suspension import is_key_suspended
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
 from rendezvous.policy.spot_checks import WINDOW_S, Sighting
-from swarm.model import Address, JobId, Role, Settle, TaskId
+from swarm.model import Address, JobId, Reason, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
 
 #: True for a task whose last worker may still report a result. That includes a call whose lease has expired.
@@ -68,6 +68,10 @@ class CheckedTask:
     can_refetch: bool = True
     #: True if the task was paid before the root was restored.
     is_prepaid: bool = False
+    #: True if the job asks for second fetches.
+    is_spot_checked: bool = True
+    #: True if the previous attempt did not match its page.
+    was_refuted: bool = False
     trusted: frozenset[Address] = frozenset()
     job: JobId = ""
     #: True if a worker has failed this call, which a result contradicts.
@@ -206,15 +210,17 @@ class WorkerReader(Reader):
         )
         return frozenset(leases) & {LeaseRef(row.id, row.fence) for row in rows}
 
-    def spot_check_tasks(self, worker: WorkerRef, tasks: Sequence[TaskId]) -> tuple[int, dict[TaskId, CheckedTask]]:
-        """Return a worker's number of consecutively passed spot checks, and the tasks whose jobs use spot checks.
+    def spot_check_tasks(
+        self, worker: WorkerRef, tasks: Sequence[TaskId], *, acceptance: str = "spot-check"
+    ) -> tuple[int, dict[TaskId, CheckedTask]]:
+        """Return a worker's number of consecutively passed spot checks, and the tasks whose jobs have this acceptance.
 
         Cancelled tasks are included, because an in-flight result is still paid.
         """
         sql = f"""
             SELECT tasks.id, tasks.seq, demands.key, task_bodies.body, jobs.settle, tasks.reward_wei,
                 budgets.budget_wei, budgets.spent_wei, allowances.granted_wei, allowances.spent_wei AS owner_spent_wei,
-                jobs.id AS job, tasks.lost
+                jobs.id AS job, tasks.lost, tasks.reason
             FROM tasks
             JOIN jobs ON jobs.n = tasks.job
             JOIN lanes ON lanes.n = tasks.lane
@@ -222,16 +228,17 @@ class WorkerReader(Reader):
             JOIN task_bodies ON task_bodies.seq = tasks.seq
             LEFT JOIN budgets ON budgets.job = tasks.job
             LEFT JOIN allowances ON allowances.owner = budgets.owner
-            WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND jobs.acceptance = 'spot-check'
-                AND {_MAY_COMPLETE}
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks)) AND {_MAY_COMPLETE}
+                AND coalesce(jobs.acceptance, 'trust') = :acceptance
         """  # noqa: S608 -- only a constant is interpolated
-        rows = self._database.rows(sql, tasks=list(tasks))
+        rows = self._database.rows(sql, tasks=list(tasks), acceptance=acceptance)
         if not rows:
             return 0, {}
         sql = "SELECT found_right FROM workers WHERE address = :address AND instance = :instance"
         row = self._database.row(sql, address=worker.address, instance=worker.instance)
         previous, trusted = self._previous_results(row.seq for row in rows), self.trusted_addresses()
-        refetchable = self._list_refetchable(rows)
+        is_spot_checked = acceptance == "spot-check"
+        refetchable = self._list_refetchable(rows) if is_spot_checked else set()
         checked_tasks = {
             row.id: CheckedTask(
                 kind=decode_requirements(row.key).kind,
@@ -243,6 +250,8 @@ class WorkerReader(Reader):
                 reward_wei=int(row.reward_wei),
                 can_refetch=row.seq in refetchable,
                 is_prepaid=decode_requirements(row.key).prepaid,
+                is_spot_checked=is_spot_checked,
+                was_refuted=row.reason == Reason.REFUTED,
                 trusted=trusted,
                 job=row.job,
                 owner=decode_requirements(row.key).owner,

@@ -52,6 +52,7 @@ from rendezvous.ledger.tasks.spot_checks import (
     hold_for_confirmation,
     hold_misread,
     record_passed_check,
+    reject_page,
     reject_result,
     reset_streaks,
 )
@@ -73,7 +74,7 @@ from swarm.model import (
     TaskId,
     Transition,
 )
-from swarm.stored_text import MOVED_DETAIL
+from swarm.stored_text import MOVED_DETAIL, add_unchecked_pages, read_unchecked_pages
 from swarm.web.capture import NO_ROUTE
 from swarm.wire.codec import fit_report
 
@@ -309,7 +310,7 @@ def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: Do
     if item.refuted is not None:
         if is_held:
             hold_misread(tx, worker, row, item)
-        return reject_result(tx, worker, row, item.refuted, may_be_misread=item.may_be_misread)
+        return reject_page(tx, worker, row, item)
     if item.disputed is not None:
         return fail_disputed(tx, worker, row, item.disputed)
     if is_held:
@@ -336,7 +337,9 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     row.result = item.cid
     row.result_bytes = item.size_bytes
     row.lease_until = None
+    doubts = read_unchecked_pages(row.detail) if row.detail else ()
     _describe_completion(row, item)
+    row.detail = add_unchecked_pages(row.detail, doubts)
     row.accepted = tx.now  # any spot check has already passed
     if item.manifest is not None:
         poll.manifests.append(_build_manifest_row(item))

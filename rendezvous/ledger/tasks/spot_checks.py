@@ -42,6 +42,7 @@ from rendezvous.policy.spot_checks import (
     streak_after_outvoted,
 )
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
+from swarm.stored_text import add_unchecked_pages, read_unchecked_pages
 
 #: The API server saw enough funds for another fetch, but they are gone. It will decide again.
 FUNDS_SPENT: Final = Refusal(
@@ -65,6 +66,7 @@ INSERT_FAILED_CHECK: Final = Sql("""
     INSERT INTO refutations (worker, seq, fence, at, why) VALUES (:worker, :seq, :fence, :at, :why)
     ON CONFLICT DO NOTHING
 """)
+COUNT_ACCEPTED: Final = Sql("SELECT count(*) FROM tasks WHERE job = :job AND worker = :worker AND status = 'completed'")
 DELETE_HELD_RESULTS: Final = Sql("DELETE FROM first_results WHERE seq = :seq")
 COUNT_FAILED_CHECKS: Final = Sql("SELECT count(*) FROM refutations WHERE worker = :worker AND at > :since")
 
@@ -230,6 +232,19 @@ def reject_result(
     ((failures,),) = tx.db.rows(COUNT_FAILED_CHECKS, worker=worker.n, since=tx.now - WINDOW_S)
     if should_ban(failures):
         _ban(tx, worker, row, f"{failures} of its results failed spot checks; most recently: {why}")
+    return refusal
+
+
+def reject_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem) -> Refusal:
+    """Reject a page's rows, and note on its task how many of the worker's accepted pages are now in doubt.
+
+    Those were streamed and paid at once, so they cannot be taken back. The note makes them a gap in the job's verdict.
+    """
+    notes = dict(read_unchecked_pages(row.detail or ""))
+    if item.follows_unchecked and (count := tx.db.rows(COUNT_ACCEPTED, job=row.job, worker=worker.n)[0][0]):
+        notes[worker.ref.address] = count
+    refusal = reject_result(tx, worker, row, item.refuted or "", may_be_misread=item.may_be_misread)
+    row.detail = add_unchecked_pages(row.detail, notes.items())
     return refusal
 
 

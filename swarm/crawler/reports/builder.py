@@ -35,7 +35,7 @@ from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
-from swarm.stored_text import read_error_reasons
+from swarm.stored_text import read_error_reasons, read_unchecked_pages
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -92,6 +92,7 @@ class ReportBuilder:
         self.samples = PageSamples(self._templates)
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
+        self._unchecked: Counter[str] = Counter()
         self._fields_with_values: set[str] = set()
         self._inspected: list[JobFinding] = []
 
@@ -115,8 +116,8 @@ class ReportBuilder:
             return True
         self._add_failures(result)
         self._siblings.add(result)
-        if result.cid is not None and result.reason == UNCONFIRMED:
-            self.count(catalog.UNCONFIRMED_CALLS, f"task {result.task}: {result.detail}")
+        if result.detail:
+            self._add_checks(result, result.detail)
         if result.problem is not None:
             self.count(catalog.UNREADABLE, f"{url}: {result.problem}")
         elif result.cid is None or result.reason == Reason.OPTED_OUT:
@@ -135,6 +136,16 @@ class ReportBuilder:
             self._add_rows(result)
             self._add_joins(result)
         return totals.gaps == gaps_before
+
+    def _add_checks(self, result: Result, detail: str) -> None:
+        if result.cid is not None and result.reason == UNCONFIRMED:
+            self.count(catalog.UNCONFIRMED_CALLS, f"task {result.task}: {detail}")
+        if self._spec is not None:  # the rows were extracted from the stored pages again
+            return
+        for worker, count in read_unchecked_pages(detail):  # a worker's later count includes the earlier ones
+            added = max(count - self._unchecked[worker], 0)
+            self._unchecked[worker] += added
+            self.count(catalog.UNCHECKED_ROWS, f"worker {worker}", added)
 
     def _add_failures(self, result: Result) -> None:
         self._failures.withdraw(result.task)

@@ -86,6 +86,11 @@ PARTIAL_DATA: Final = _gap(
     "use a query without the fields that fail, or a lower `--rate`",
     "response",
 )
+UNCHECKED_ROWS: Final = _gap(
+    "unchecked_rows",
+    "up to {count} may have wrong rows: their worker later failed a check",
+    "extract the rows from the stored pages with: `swarm parse {job}`",
+)
 LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
 UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")
 TRUNCATED_LIST: Final = _gap("truncated_list", "part of the URL list was not submitted")

@@ -1,4 +1,4 @@
-"""Tests for jobs with ``acceptance: spot-check``."""
+"""Tests of the checks of pages, by default and in jobs with ``acceptance: spot-check``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rendezvous.api.families.refetches import cross_check
 from rendezvous.api.families.spot_checks import MAX_CHECK_S, rows_of
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
-from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, MAX_FETCHES, REFETCH_UNTIL
+from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, MAX_FETCHES, PROVEN_AFTER, REFETCH_UNTIL
 from rendezvous.store.manifests import load_manifest
 from rendezvous.wiring import new_trusted_invite
 from swarm import __version__
@@ -140,12 +140,72 @@ async def test_checks_beyond_time_budget_are_deferred(tmp_path: Path) -> None:
         assert again["status"] == "completed"
 
 
-async def test_spot_checks_are_off_by_default(tmp_path: Path) -> None:
+async def test_invented_rows_are_rejected_by_default(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        (task,) = await submit(api, acceptance=None)
+        mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
+        assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["error"]["code"] == "result_refuted"
+        assert await fetch(api, alice) == "completed"  # without a second fetch
+        assert await read_rows(api, task) == [RIGHT]
+        assert await list_gaps(api, task) == []
+
+
+async def list_gaps(api: ApiHarness, task: str) -> list[tuple[str, int]]:
+    job = (await api.operator.get(f"/v1/tasks/{task}")).data["job"]
+    findings = (await api.operator.get(f"/v1/jobs/{job}/report")).data["findings"]
+    return [(finding["code"], finding["count"]) for finding in findings if finding["severity"] == "gap"]
+
+
+async def test_trusted_worker_is_not_checked_by_default(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, acceptance=None)
+        trent = await add_trusted(api, "trent")
+        assert (await report(api, trent, *await take(api, trent), [WRONG]))["status"] == "completed"
+
+
+@pytest.mark.slow
+async def test_another_reading_of_the_page_is_corrected_by_default(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        first, second = await submit(api, 2, acceptance=None)
+        alice = await scraper(api, "alice")
+        misread = [{"title": "Tea", "price": 4.5}]
+        assert (await report(api, alice, *await take(api, alice), misread, TEA + b"<s>4.50</s>"))[
+            "status"
+        ] == "completed"
+        outcomes = [await report(api, alice, *await take(api, alice), []) for _ in range(2)]
+        assert [outcome.get("status") for outcome in outcomes] == [None, "completed"]
+        assert [await read_rows(api, first), await read_rows(api, second)] == [[RIGHT], [RIGHT]]
+        assert await list_gaps(api, first) == []
+        assert "refuted" not in (await api.operator.get("/v1/workers")).data["items"][0]
+
+
+@pytest.mark.slow
+async def test_failed_sample_casts_doubt_on_the_unchecked_pages(tmp_path: Path, database: str) -> None:
+    async with running_api(tmp_path, ledger=database) as api:
+        tasks = await submit(api, PROVEN_AFTER + 4, acceptance=None)
+        mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
+        api.server.checks._chance = lambda: 0.99
+        for _ in range(PROVEN_AFTER + 1):
+            await fetch(api, mallory)
+        assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["status"] == "completed"
+
+        api.server.checks._chance = iter([0.99, 0.0, 0.0, 0.0]).__next__
+        done = [await result(api, mallory, grant, [WRONG]) for grant in await take(api, mallory, 2)]
+        outcomes = (await mallory.poll(done=done))["outcomes"]
+        assert [outcome["error"]["code"] for outcome in outcomes] == ["result_refuted"] * 2
+        assert [await fetch(api, alice), await fetch(api, alice)] == ["completed"] * 2
+        assert await list_gaps(api, tasks[0]) == [("unchecked_rows", PROVEN_AFTER + 2)]
+
+
+async def test_restarted_worker_is_checked_like_a_new_one(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        await submit(api, PROVEN_AFTER + 2, acceptance=None)
         mallory = await scraper(api, "mallory")
-        (grant,) = await take(api, mallory)
-        assert (await report(api, mallory, grant, [WRONG]))["status"] == "completed"
+        api.server.checks._chance = lambda: 0.99
+        for _ in range(PROVEN_AFTER + 1):
+            await fetch(api, mallory)
+        mallory.boot = "edited-parser"
+        assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["error"]["code"] == "result_refuted"
 
 
 async def test_first_result_is_checked_in_assign_mode(tmp_path: Path) -> None:
@@ -448,8 +508,7 @@ async def test_undecided_disagreement_is_a_gap(tmp_path: Path, database: str, is
         view = (await api.operator.get(f"/v1/tasks/{task}")).data
         assert (view["status"], view["reason"], view.get("result")) == ("failed", "disputed", None)
         assert "saw different pages, and no further fetch decided" in view["detail"]
-        findings = (await api.operator.get(f"/v1/jobs/{view['job']}/report")).data["findings"]
-        assert ("disputed", "gap", 1) in [(one["code"], one["severity"], one["count"]) for one in findings]
+        assert ("disputed", 1) in await list_gaps(api, task)
         assert await api.server.ledger.read(lambda reader: reader.list_suspects()) == set()
 
 
