@@ -42,16 +42,18 @@ from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.ledger import Ledger, open_ledger
+from rendezvous.ledger.new_start import MarkNewStart
 from rendezvous.ledger.sampler import sample_progress
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
 from rendezvous.policy.rate_limit import HOST_BURST
 from rendezvous.recovery.failover import notify_former_root, publish_root_record
+from rendezvous.recovery.new_start import watch_new_start
 from rendezvous.recovery.watch import follow_recoveries
 from rendezvous.schedules.deliveries import Deliverer
 from rendezvous.schedules.runner import Scheduler
 from rendezvous.settings import RootSettings
-from rendezvous.store.collect import collect_from
+from rendezvous.store.collect import collect_from, has_lost_ledger
 from rendezvous.store.configured import open_configured_store
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.kubo import KuboStore
@@ -307,6 +309,8 @@ async def _open_ledger(stack: contextlib.AsyncExitStack, start: _StartUp) -> Led
             data=start.directory.path,
         )
     )
+    if await ledger.read(partial(has_lost_ledger, start.directory)):
+        await ledger.call(MarkNewStart())
     start.identity = attrs.evolve(start.identity, term=await ledger.read(lambda reader: reader.term()))
     return ledger
 
@@ -480,6 +484,7 @@ def _list_acting_services(
         scheduler.run(),
         Deliverer(server, directory.path / "exports.tmp").run(),
         follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),
+        watch_new_start(server),
         notify_former_root(directory.swarm.former, server.publisher),
     ]
     if server.webhook is not None:

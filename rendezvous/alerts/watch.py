@@ -70,6 +70,8 @@ ACCESS_SUSPENDED: Final = "access_suspended"
 RECOVERY_WAITS: Final = "recovery_waits"
 RECOVERY_EXCESS: Final = "recovery_excess"
 RECOVERY_UNKNOWN: Final = "recovery_unknown_escrow"
+#: Raised by ``rendezvous.recovery.new_start``.
+LEDGER_LOST: Final = "ledger_lost"
 #: Raised by the crawler's field guard.
 DROPPED: Final = "field_dropped"
 
@@ -77,6 +79,7 @@ DROPPED: Final = "field_dropped"
 CLUSTER_WIDE_ALERTS: Final = frozenset(
     {
         ACCESS_SUSPENDED,
+        LEDGER_LOST,
         LEDGER_WENT_BACK,
         SUCCESS_LOW,
         EXECUTOR_ERRORS,

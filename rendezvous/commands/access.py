@@ -1,4 +1,4 @@
-"""The ``recovery confirm`` command, which ends the suspension of access after a restore or a rollback."""
+"""The ``recovery confirm`` command, for a ledger that was restored, went back or was lost."""
 
 from __future__ import annotations
 
@@ -46,11 +46,16 @@ def confirm_access(settings: RootSettings, end_invites: bool, yes: bool) -> None
     A restored ledger does not know what was revoked after its backup, so it suspends all access. This command lists the
     keys, workers, invites and permissions, and asks before it revives them. It needs no key, and works whether or not
     the root is running.
+
+    If the ledger was lost instead, the command confirms the new start, and the root may then delete earlier results.
     """
     from rendezvous.directory import check_not_replaced
     from rendezvous.ledger.suspension import ConfirmAccess
 
     check_not_replaced(settings.data)
+    if read_ledger(settings, lambda reader: _is_ledger_lost(settings, reader)):
+        _confirm_new_start(settings, yes=yes)
+        return
     if not read_ledger(settings, lambda reader: reader.is_access_suspended()):
         print_text(f"access is not suspended in {name_location(settings)}; there is nothing to confirm")
         return
@@ -61,6 +66,26 @@ def confirm_access(settings: RootSettings, end_invites: bool, yes: bool) -> None
         confirm("Let all of these work again?", hint="pass --yes; nothing was changed")
     apply(settings, ConfirmAccess(who=getpass.getuser(), ends_invites=end_invites))
     print_text(f"confirmed access in {name_location(settings)}; keys and invites work again, and work resumes")
+
+
+def _is_ledger_lost(settings: RootSettings, reader: LedgerReader) -> bool:
+    from rendezvous.directory import SWARM_KEY, find_directory
+    from rendezvous.store.collect import has_lost_ledger
+
+    if reader.is_new_start_unconfirmed():
+        return True
+    return (settings.data / SWARM_KEY).exists() and has_lost_ledger(find_directory(settings.data), reader)
+
+
+def _confirm_new_start(settings: RootSettings, *, yes: bool) -> None:
+    from rendezvous.ledger.new_start import ConfirmNewStart
+    from rendezvous.store.collect import LEDGER_LOST_MESSAGE
+
+    print_text(LEDGER_LOST_MESSAGE)
+    if not yes:
+        confirm("Continue with the new ledger, and let the root delete them?", hint="pass --yes; nothing was changed")
+    apply(settings, ConfirmNewStart(who=getpass.getuser()))
+    print_text(f"confirmed the new start in {name_location(settings)}")
 
 
 def print_confirm_step(settings: RootSettings) -> None:

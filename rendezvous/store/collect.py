@@ -21,10 +21,12 @@ import structlog
 from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.suspension import CONFIRM_COMMAND
 from rendezvous.settings import RootSettings
 from rendezvous.store.configured import open_configured_store
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.port import RootStore
+from rendezvous.store.s3 import has_blocks
 from swarm.content.cid import is_raw
 from swarm.content.manifest import decode_manifest
 from swarm.content.walk import MissingWalk
@@ -38,7 +40,25 @@ log = structlog.get_logger()
 
 #: Result CIDs to read from the ledger per batch.
 RESULTS_PER_PAGE: Final = 1_000
+LEDGER_LOST_MESSAGE: Final = "the ledger was missing or empty, but the store has earlier results"
+LEDGER_LOST_HINT: Final = (
+    "to get them back, stop the root, and put the ledger back or restore a backup\n"
+    f"to give them up, run: {CONFIRM_COMMAND}"
+)
 _LOST_BLOCK_HINT: Final = "restore the block from a backup, or delete its job with swarm rm"
+
+
+def has_lost_ledger(directory: RootDirectory, reader: LedgerReader) -> bool:
+    """Return whether a directory has served another ledger and stored its results, while this ledger is unused.
+
+    A bucket needs no such check, because it refuses any ledger but its own.
+    """
+    has_results = directory.copies.exists() or has_blocks(directory.blocks)
+    return directory.has_ledger and has_results and reader.is_unused()
+
+
+def _refuse_collection() -> ConfigurationError:
+    return ConfigurationError(f"{LEDGER_LOST_MESSAGE}, so nothing was deleted", hint=LEDGER_LOST_HINT)
 
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
@@ -46,6 +66,8 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
     engine = open_plain_engine(directory.ledger_location(settings.ledger), reading=True)
     try:
         reader = LedgerReader(engine)
+        if has_lost_ledger(directory, reader):
+            raise _refuse_collection()
         async with open_configured_store(settings, directory, reader, is_root=False) as store:
             return await collect_from(store, reader, min_age_s=min_age_s)
     finally:
@@ -102,6 +124,8 @@ async def collect_from(
 
 async def _iter_roots(reader: LedgerReader, store: RootStore) -> AsyncIterator[set[Cid]]:
     """Yield batches of result CIDs together with the root CIDs of their content, and batches of inputs' blocks."""
+    if await asyncio.to_thread(reader.is_new_start_unconfirmed):
+        raise _refuse_collection()
     inputs = reader.iter_stored_inputs()
     while blocks := await asyncio.to_thread(lambda: set(itertools.islice(inputs, RESULTS_PER_PAGE))):
         yield blocks

@@ -41,7 +41,7 @@ ACCEPTANCE: Final = Option(
     "acceptance",
     Kind.TEXT,
     Part.JOB,
-    "Trust workers' rows, or check a sample against the stored pages before accepting them.  [default: trust]",
+    "With spot-check, a second worker repeats a sample of the tasks before they are accepted.  [default: trust]",
     choices=("trust", "spot-check"),
 )
 REWARD: Final = Option(

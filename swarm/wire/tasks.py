@@ -130,7 +130,7 @@ RETIRED_LABELS: Final = RETIRED_CALL_LABELS | {
 }
 
 OnDrop = Literal["warn", "pause", "repair"]
-#: Results are either trusted or spot-checked before acceptance (``rendezvous.policy.spot_checks``).
+#: Whether a second worker repeats a sample of the tasks (``rendezvous.policy.spot_checks``).
 AcceptedBy = Literal["trust", "spot-check"]
 
 

@@ -9,6 +9,8 @@ RESTORED_FENCE: Final = "restored_fence"
 #: The counter that is above 0 while access is suspended (``rendezvous.ledger.suspension``). The suspended keys were
 #: created before this time, in microseconds.
 SUSPENDED_BEFORE: Final = "suspended_before"
+#: The counter that is 1 until the operator confirms a new start (``rendezvous.ledger.new_start``), and then 0.
+NEW_START: Final = "new_start"
 #: The counter that each restore and each detected rollback raises. Restores by earlier releases raised only the term.
 ERA: Final = "era"
 #: The counter that holds the payer's pending nonce when the latest recovery read the chain, or 0 if none was pending.

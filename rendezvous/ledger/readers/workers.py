@@ -9,7 +9,7 @@ import attrs
 import orjson
 
 from rendezvous.ledger.accounts import LOGOUT
-from rendezvous.ledger.db.counters import ERA, RESTORED_FENCE, SUSPENDED_BEFORE
+from rendezvous.ledger.db.counters import ERA, NEW_START, RESTORED_FENCE, SUSPENDED_BEFORE
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
@@ -125,6 +125,17 @@ class WorkerReader(Reader):
     def is_access_suspended(self) -> bool:
         """Return whether the operator has yet to confirm access after a restore or a rollback."""
         return bool(self._read_counter(RESTORED_FENCE) or self._read_counter(SUSPENDED_BEFORE))
+
+    def is_new_start_unconfirmed(self) -> bool:
+        return bool(self._read_counter(NEW_START))
+
+    def is_unused(self) -> bool:
+        """Return whether no root has started with this ledger, which also has no job and no confirmed new start."""
+        sql = """
+            SELECT 1 FROM api_keys WHERE role = 'operator'
+            UNION ALL SELECT 1 FROM counters WHERE name = :new_start OR (name = 'job' AND value > 0) LIMIT 1
+        """
+        return self._database.row(sql, new_start=NEW_START) is None
 
     def is_suspended(self, key: KeyRow) -> bool:
         """Return whether a key is refused until then. Workers keep theirs, so that they can deliver and be paid."""

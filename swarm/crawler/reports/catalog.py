@@ -89,7 +89,7 @@ PARTIAL_DATA: Final = _gap(
 UNCHECKED_ROWS: Final = _gap(
     "unchecked_rows",
     "up to {count} may have wrong rows: their worker later failed a check",
-    "extract the rows from the stored pages with: `swarm parse {job}`",
+    "run the job again, or pass its fields to `swarm parse {job}`",
 )
 LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
 UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")

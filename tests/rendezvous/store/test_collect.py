@@ -30,6 +30,9 @@ from swarm.storage.blocks import INDEX_FILE, BlockStore
 
 
 class ReaderWithoutInputs:
+    def is_new_start_unconfirmed(self) -> bool:
+        return False
+
     def iter_stored_inputs(self) -> Iterator[str]:
         yield from ()
 
