@@ -20,6 +20,7 @@ import structlog
 
 from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_plain_engine
+from rendezvous.ledger.db.migrate import migration_state
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.suspension import CONFIRM_COMMAND
 from rendezvous.settings import RootSettings
@@ -66,7 +67,8 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
     engine = open_plain_engine(directory.ledger_location(settings.ledger), reading=True)
     try:
         reader = LedgerReader(engine)
-        if has_lost_ledger(directory, reader):
+        is_blank = directory.has_ledger and migration_state(engine).present is None
+        if is_blank or has_lost_ledger(directory, reader):
             raise _refuse_collection()
         async with open_configured_store(settings, directory, reader, is_root=False) as store:
             return await collect_from(store, reader, min_age_s=min_age_s)

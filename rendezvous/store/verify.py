@@ -264,7 +264,7 @@ def _build_item(
         signed=signed,
         links=next((outcome.links for outcome in manifest.outcomes if outcome.links is not None), None),
         has_news=manifest.is_payable,
-        is_extracted=any(outcome.url and outcome.record_count is not None for outcome in manifest.outcomes),
+        is_extracted=_is_extracted(manifest),
         executor_version=manifest.versions.get(manifest.kind),
         opt_out=next((outcome.detail for outcome in manifest.outcomes if outcome.is_skipped), None),
         is_gone=any(outcome.change == "gone" and outcome.body is None for outcome in manifest.outcomes),
@@ -273,6 +273,10 @@ def _build_item(
         rules=find_rules(manifest),
         is_moved=any(is_moved(outcome.answers) for outcome in manifest.outcomes),
     )
+
+
+def _is_extracted(manifest: Manifest) -> bool:
+    return any(outcome.url and outcome.record_count is not None for outcome in manifest.outcomes)
 
 
 def _read_row_change(manifest: Manifest) -> str | None:

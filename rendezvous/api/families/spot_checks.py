@@ -156,27 +156,31 @@ class SpotChecks:
         Raises:
             SwarmError: the ledger or the store is unavailable.
         """
-        results = list(reported)
-        tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
-        candidates: Mapping[TaskId, CheckedTask] = {}
-        if tasks and self._ledger.has_spot_checks:
-            passed, candidates = await self._ledger.read(
-                lambda reader: reader.spot_check_tasks(worker, tasks), brief=True
-            )
-            calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
-            pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
-            results = await self._calls.sample(results, calls, passed)
-            if pages:
-                results = await self._check_pages(results, pages, worker, passed)
+        results, checked_tasks = await self._check_requested(reported, worker)
         others = {
             index: item
             for index, item in enumerate(results)
-            if isinstance(item, DoneItem) and item.is_extracted and item.task not in candidates
+            if isinstance(item, DoneItem) and item.is_extracted and item.task not in checked_tasks
         }
         if others and worker.address not in self._fleet.trusted:
             for index, checked in (await self._check_rows(others, worker, boot)).items():
                 results[index] = checked
         return results
+
+    async def _check_requested(
+        self, reported: Sequence[DoneItem | Refusal], worker: WorkerRef
+    ) -> tuple[list[DoneItem | Refusal], Set[TaskId]]:
+        """Check the results of jobs with ``acceptance: spot-check``. Return all results, and those jobs' tasks."""
+        tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
+        if not tasks or not self._ledger.has_spot_checks:
+            return list(reported), frozenset()
+        passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
+        calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
+        pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
+        results = await self._calls.sample(reported, calls, passed)
+        if pages:
+            results = await self._check_pages(results, pages, worker, passed)
+        return results, candidates.keys()
 
     async def _check_rows(
         self, items: Mapping[int, DoneItem], worker: WorkerRef, boot: str
