@@ -31,7 +31,9 @@ PLAIN: Final = RequestOptions()
 _NAME: Final = re.compile(r"[-!#$%&'*+.^_`|~0-9A-Za-z]{1,256}")
 #: Latin-1 without line breaks.
 _VALUE: Final = re.compile(r"[\t\x20-\x7e\x80-\xff]*")
-_COOKIE_VALUE: Final = re.compile(r"[\x21-\x3a\x3c-\x7e]*")
+#: Browsers send any text in a cookie, other than control characters and the separator.
+_COOKIE_TEXT: Final = re.compile(r"[^;\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]*")
+_MAX_COOKIE_NAME_CHARS: Final = 256
 #: Headers that the downloader controls.
 _RESERVED_HEADER: Final = re.compile(
     "accept-encoding|connection|content-length|expect|forwarded|host|if-.*|keep-alive|proxy-.*|range|te|trailer|"
@@ -64,8 +66,7 @@ def check_options(options: RequestOptions) -> None:
         if not _VALUE.fullmatch(value) or value != value.strip():
             raise MalformedInput(f"the {name} header contains invalid characters")
     for name, value in options.cookies.items():
-        if not (_NAME.fullmatch(name) and _COOKIE_VALUE.fullmatch(value)):
-            raise MalformedInput("a cookie contains invalid characters")
+        _check_cookie(name, value)
     if options.is_exchange:
         if options.cookies or options.sites:
             raise MalformedInput("an exchange cannot have cookies or sites; set the Cookie header instead")
@@ -87,6 +88,13 @@ def check_options(options: RequestOptions) -> None:
             raise MalformedInput("a login needs the cookie jar")
     if options.proxy is not None:
         proxy_of(options.proxy)
+
+
+def _check_cookie(name: str, value: str) -> None:
+    if "=" in name or len(name) > _MAX_COOKIE_NAME_CHARS or not _COOKIE_TEXT.fullmatch(name):
+        raise MalformedInput("a cookie name contains invalid characters")
+    if not _COOKIE_TEXT.fullmatch(value):
+        raise MalformedInput(f"the cookie {name!r} contains invalid characters")
 
 
 def is_reserved_header(name: str, *, is_exchange: bool = False) -> bool:
@@ -165,7 +173,7 @@ class RequestBuilder:
         jar_names = {
             pair.partition("=")[0] for cookies in self._cookies.headers_for(url) for pair in cookies.split("; ")
         }
-        job_cookies = [f"{name}={value}" for name, value in self._options.cookies.items() if name not in jar_names]
+        job_cookies = [_format_cookie(*pair) for pair in self._options.cookies.items() if pair[0] not in jar_names]
         merged = {**self._options.headers, **headers}
         if not self._body:
             merged = {name: value for name, value in merged.items() if name.lower() != "content-type"}
@@ -186,6 +194,12 @@ class RequestBuilder:
             self._method, self._body = "GET", b""
         elif not any(is_same_site(site, target) for site in self._sites):
             raise TaskFailed(Reason.BAD_REDIRECT, f"a {self._method} is redirected to another site, {target[:200]}")
+
+
+def _format_cookie(name: str, value: str) -> str:
+    """Return a cookie as browsers send it: in UTF-8, although headers are written as Latin-1."""
+    pair = f"{name}={value}" if name else value
+    return pair.encode().decode("latin-1")
 
 
 def is_same_site(site: str, url: str) -> bool:

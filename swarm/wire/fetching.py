@@ -112,7 +112,7 @@ class RequestOptions(Request, frozen=True):
     #: Methods other than GET and POST require ``is_exchange``.
     method: Literal["GET", "POST", "HEAD", "PUT", "PATCH", "DELETE", "OPTIONS"] = "GET"
     headers: Annotated[dict[str, Annotated[str, Meta(max_length=8_192)]], Meta(max_length=32)] = {}
-    cookies: Annotated[dict[str, Annotated[str, Meta(max_length=4_096)]], Meta(max_length=32)] = {}
+    cookies: Annotated[dict[str, Annotated[str, Meta(max_length=4_096)]], Meta(max_length=MAX_COOKIES)] = {}
     #: For POST only and up to 64 KiB, unless ``is_exchange`` is set.
     body: Annotated[bytes, Meta(max_length=MAX_EXCHANGE_BODY_BYTES)] = b""
     #: ``http://[user:password@]host:port``; all requests of the job go through it.

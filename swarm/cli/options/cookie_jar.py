@@ -1,10 +1,13 @@
-"""Cookie files in the Netscape format, as written by curl, wget and browser extensions."""
+"""Cookie files in the Netscape format of curl and wget, or in the JSON of browser extensions and Playwright."""
 
 from __future__ import annotations
 
+import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
+
+import msgspec
 
 from swarm.errors import ConfigurationError
 from swarm.urls.canonical import canonical, normalize_escapes
@@ -13,6 +16,7 @@ from swarm.urls.canonical import canonical, normalize_escapes
 _HTTP_ONLY: Final = "#HttpOnly_"
 _FLAGS: Final = {"TRUE": True, "FALSE": False}
 _FIELDS: Final = 7
+_JSON_START: Final = re.compile(r"\s*(?:\[\s*[{\]]|\{\s*\")")
 
 
 class JarCookie(NamedTuple):
@@ -27,13 +31,34 @@ class JarCookie(NamedTuple):
     value: str
 
 
-def is_cookie_jar(lines: Iterable[str]) -> bool:
+class _JsonCookie(msgspec.Struct, rename="camel"):
+    name: str
+    value: str
+    domain: str
+    path: str = "/"
+    secure: bool = False
+    host_only: bool | None = None
+    #: Extensions use the first of these, and Playwright the second.
+    expiration_date: float | None = None
+    expires: float | None = None
+
+
+class _JsonJar(msgspec.Struct):
+    cookies: list[_JsonCookie]
+
+
+def is_cookie_jar(lines: Sequence[str]) -> bool:
     """Return True if the lines are from a cookie file, as opposed to a ``Cookie`` header."""
+    if _JSON_START.match("".join(lines)):
+        return True
     return any((line.startswith("#") and "HTTP Cookie File" in line) or _parse_line(line) for line in lines)
 
 
-def read_cookie_jar(lines: Iterable[str], *, source: str) -> Iterator[JarCookie]:
+def read_cookie_jar(lines: Sequence[str], *, source: str) -> Iterator[JarCookie]:
     """Yield a file's cookies, or raise ``ConfigurationError`` at a damaged line."""
+    if _JSON_START.match(text := "".join(lines)):
+        yield from _read_json(text, source=source)
+        return
     for number, line in enumerate(lines, 1):
         if cookie := _parse_line(line):
             yield cookie
@@ -42,6 +67,26 @@ def read_cookie_jar(lines: Iterable[str], *, source: str) -> Iterator[JarCookie]
                 f"--cookie {source}: line {number} is not a valid cookie",
                 hint=f"a cookie file has {_FIELDS} tab-separated fields per line, as written by: curl -c FILE",
             )
+
+
+def _read_json(text: str, *, source: str) -> Iterator[JarCookie]:
+    try:
+        jar = msgspec.json.decode(text, type=list[_JsonCookie] | _JsonJar)
+    except (msgspec.DecodeError, UnicodeError) as exc:
+        raise ConfigurationError(
+            f"--cookie {source}: cannot read the JSON as a list of cookies: {exc}",
+            hint="export the cookies in the Netscape format (cookies.txt)",
+        ) from exc
+    for cookie in jar.cookies if isinstance(jar, _JsonJar) else jar:
+        yield JarCookie(
+            domain=cookie.domain.lstrip(".").lower(),
+            includes_subdomains=cookie.domain.startswith(".") or cookie.host_only is False,
+            path=cookie.path,
+            is_secure=cookie.secure,
+            expires_at=cookie.expiration_date or cookie.expires or 0,
+            name=cookie.name,
+            value=cookie.value,
+        )
 
 
 def select_cookies(jar: Sequence[JarCookie], url: str, *, now: float) -> tuple[dict[str, str], Counter[str]]:

@@ -9,7 +9,7 @@ import codecs
 import functools
 import re
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -37,7 +37,9 @@ _SUSPECT_PARTS: Final = (
     (r"\s#", "the comment after it"),
 )
 
-_COOKIE_PREFIX: Final = re.compile(r"\s*cookie:", re.IGNORECASE)
+_COOKIE_PREFIX: Final = re.compile(r"^\s*cookie:", re.IGNORECASE)
+#: Headers whose value is not a list, so that two values cannot be joined.
+_SINGLE_HEADER: Final = re.compile(f"content-type|origin|referer|{_SECRET.pattern}", re.IGNORECASE)
 
 
 class RequestArguments(NamedTuple):
@@ -72,15 +74,13 @@ class RequestArguments(NamedTuple):
     def _build(self, url: str) -> RequestOptions:
         from swarm.web.own_request import read_options
 
-        lines = (line for text in self.headers for line in _read_lines("--header", text) if line.strip())
-        headers = dict(_split_pairs("--header", lines, ":", "'Accept-Language: de'"))
-        cookie_headers = [headers.pop(name) for name in [*headers] if name.lower() == "cookie"]
-        cookies = _split_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
+        headers, cookie_headers = _read_headers(self.headers)
+        cookies = _parse_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
         body = self._read_body()
         values: dict[str, Any] = {
             "method": self.method or ("GET" if body is None else "POST"),
             "headers": headers,
-            "cookies": dict(_split_pairs("--cookie", cookies, "=", "session=4f2a")),
+            "cookies": cookies,
             "body": body or b"",
             "proxy": _read_value("--proxy", self.proxy).decode().strip() if self.proxy else None,
             "cookie_jar": not self.no_cookie_jar,
@@ -177,16 +177,37 @@ def _read_login_fields(text: str) -> Iterator[tuple[str, str]]:
         yield name, value
 
 
+def _read_headers(values: Iterable[str]) -> tuple[dict[str, str], list[str]]:
+    """Return the ``--header`` values by name, with repeated ones joined, and those of ``Cookie`` separately."""
+    lines = (line for text in values for line in _drop_comments(_read_lines("--header", text)))
+    spellings: dict[str, str] = {}
+    headers: dict[str, str] = {}
+    cookies = []
+    for spelling, value in _split_pairs("--header", lines, ":", "'Accept-Language: de'"):
+        name = spellings.setdefault(spelling.lower(), spelling)
+        if name.lower() == "cookie":
+            cookies.append(value)
+        elif headers.setdefault(name, value) != value:
+            if _SINGLE_HEADER.search(name):
+                raise ConfigurationError(f"--header {name} has two values", hint="remove one; nothing was sent")
+            headers[name] += f", {value}"
+    return headers, cookies
+
+
+def _drop_comments(lines: Iterable[str]) -> list[str]:
+    return [line for line in lines if line.strip() and not line.lstrip().startswith("#")]
+
+
 def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
     """Yield the ``--cookie`` values, with each file replaced by its lines or, for a cookie jar, the site's cookies."""
     for text in values:
         lines, source = _read_lines("--cookie", text), text if text.startswith("@") else "value"
         if not "".join(lines).strip():
             print_warning(f"--cookie {source} is empty")
-        yield from _read_jar(lines, url, source=source) if is_cookie_jar(lines) else lines
+        yield from _read_jar(lines, url, source=source) if is_cookie_jar(lines) else _drop_comments(lines)
 
 
-def _read_jar(lines: Iterable[str], url: str, *, source: str) -> Iterator[str]:
+def _read_jar(lines: Sequence[str], url: str, *, source: str) -> Iterator[str]:
     from swarm.web.own_request import read_options
 
     cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
@@ -202,9 +223,7 @@ def _read_jar(lines: Iterable[str], url: str, *, source: str) -> Iterator[str]:
         try:
             read_options({"cookies": {name: value}})
         except MalformedInput as exc:
-            raise ConfigurationError(
-                f"--cookie {source}: cannot send {name!r}: {exc}", hint="delete its line from the file"
-            ) from exc
+            raise ConfigurationError(f"--cookie {source}: {exc}", hint="delete it from the file") from exc
         yield f"{name}={value}"
 
 
@@ -218,10 +237,20 @@ def _split_pairs(option: str, pairs: Iterable[str], separator: str, example: str
         yield name.strip(), value.strip()
 
 
-def _split_cookies(lines: Iterable[str]) -> Iterator[str]:
-    """Yield individual cookies. A ``Cookie`` header copied from a browser is accepted too."""
+def _parse_cookies(lines: Iterable[str]) -> dict[str, str]:
+    """Return the cookies of ``Cookie`` headers by name. As in a browser, one without ``=`` has an empty name."""
+    cookies: dict[str, str] = {}
     for line in lines:
-        yield from filter(str.strip, _COOKIE_PREFIX.sub("", line).split(";"))
+        for pair in filter(str.strip, _COOKIE_PREFIX.sub("", line).split(";")):
+            name, value = map(str.strip, pair.split("=", 1) if "=" in pair else ("", pair))
+            if cookies.setdefault(name, value) != value:  # browsers list the most specific cookie first
+                print_notice(f"--cookie: using the first of the values for {name!r}")
+    if cookies.keys() == {""}:  # probably a value without its name, or a file without its @
+        raise ConfigurationError(
+            "--cookie: expected a name and a value separated by '='",
+            hint="example: --cookie session=4f2a, or --cookie @FILE",
+        )
+    return cookies
 
 
 def _read_lines(option: str, text: str) -> list[str]:

@@ -310,7 +310,7 @@ def test_credentials_are_limited_to_one_site(site: Site, other: Site, capsys: py
         ("-H", "X-A: s3cret\r\nHost: b", "X-A"),
         ("-H", "s3cret", "Accept-Language: de"),
         ("--cookie", "s3cret", "session="),
-        ("--cookie", "a=s3 cret", "cookie"),
+        ("--cookie", "a=s3\x01cret", "cookie"),
         ("--cookie", ".a.example\tTRUE\t/\tTRUE\t0\tsession\ts3cret", "1 for other sites"),
         ("--proxy", "socks5h://s3cret@127.0.0.1:1", "socks5://HOST:PORT"),
         ("--proxy", f"socks5://s3cret:{'x' * 256}@127.0.0.1:1", "255 bytes"),

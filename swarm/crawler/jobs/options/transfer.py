@@ -137,7 +137,7 @@ REQUESTS: Final = (
         "cookie",
         Kind.LIST,
         help="Send a cookie to the site of the given URLs. Separate several with semicolons. @FILE reads a Cookie "
-        "header or a cookie jar from curl -c.",
+        "header, a cookie jar from curl -c, or a browser extension's JSON.",
         metavar="NAME=VALUE",
         dest="cookies",
         separator="=",

@@ -67,7 +67,7 @@ def test_cookies_for_a_public_suffix_are_skipped(tmp_path: Path) -> None:
     ("jar", "message"),
     [
         (JAR, r"has no cookies for https://a.example/ \(skipped 5 for other sites\)"),
-        ("a.example\tFALSE\t/\tFALSE\t0\tcity\tZürich", "cannot send 'city'"),
+        ("a.example\tFALSE\t/\tFALSE\t0\tcity\ta;b", "the cookie 'city' contains invalid"),
         ("# Netscape HTTP Cookie File\n", "has no cookies"),
         (JAR + "a.example\tFALSE\ts3cret\n", "line 9 is not a valid cookie"),
     ],
