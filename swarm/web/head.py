@@ -27,6 +27,9 @@ _LENGTH: Final = b"content-length"
 _TRANSFER: Final = b"transfer-encoding"
 _REPAIRED_STATUS_LINE: Final = re.compile(r"HTTP/(1\.[01]) ([1-9][0-9]{2}) ([^\r\n\0]*)")
 _VALID_LENGTH: Final = re.compile(r"[0-9]{1,20}")
+_DECLARED_END: Final = re.compile(
+    r"^(?:content-length:|transfer-encoding:|content-encoding: *gzip)", re.IGNORECASE | re.MULTILINE
+)
 
 
 class ProtocolError(Exception):
@@ -137,3 +140,8 @@ def _normalize_framing(fields: list[tuple[bytes, bytes]]) -> Iterator[tuple[byte
 
 def _header_values(fields: list[tuple[bytes, bytes]], name: bytes) -> set[bytes]:
     return {part.strip().lower() for key, value in fields if key.lower() == name for part in value.split(b",")}
+
+
+def declares_end(head: str) -> bool:
+    """Return whether a response head has a header by which the downloader notices a body that is cut off."""
+    return _DECLARED_END.search(head) is not None

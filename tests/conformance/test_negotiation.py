@@ -72,3 +72,12 @@ def test_a_page_that_is_cut_off_is_a_doubt(swarm, client, other_end, has_length,
     assert len(rows) == 61
     findings = [(one.code, one.count, one.example) for one in read_report(client, last_job(client).id).findings]
     assert findings == ([("unclosed_pages", 1, f"{site.url}/list/cut")] if is_reported else [])
+
+
+def test_a_page_that_is_cut_off_within_a_value_fails(swarm, client):
+    with open_site({"/": build_list(1, "</html>"), "/cut": build_list(1, "<p class=r>12")}) as site:
+        swarm("submit", f"{site.url}/cut", "--each", ".r", "-e", "t=::text", "--attempts", "1", "-o", "rows.jsonl")
+
+    report = read_report(client, last_job(client).id)
+    assert report.has_only_failures
+    assert [finding.code for finding in report.findings] == ["truncated_html"]

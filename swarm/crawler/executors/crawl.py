@@ -18,6 +18,7 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
+from swarm.crawler.executors.cut_pages import CutCheck
 from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
 from swarm.crawler.executors.notices import NoticeCheck
@@ -92,6 +93,7 @@ class Crawl:
 
     def __init__(self) -> None:
         self._notices = NoticeCheck()
+        self._cuts = CutCheck()
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> CrawlSpec:
@@ -121,14 +123,17 @@ class Crawl:
         async with ensure_parser(tools.parser) as parser:
             await parser.warm_up()
 
-            def process(capture: Capture) -> Awaitable[UrlOutcome]:
+            async def process(capture: Capture) -> UrlOutcome:
                 if not spec.is_step:
+                    await self._cuts.check(task, capture, tools)
                     processing = _process_page(capture, task, spec, tools, parser, previous=previous)
-                    return self._notices.watch(task, capture, tools, processing)
+                    return await self._notices.watch(task, capture, tools, processing)
+                if spec.step is None or spec.step.role != "detail":  # a pagination checks its own pages
+                    return await process_step(capture, task, spec, page_tools, parser)
+                probe_tools = prepare_fetch(task, spec, tools)
+                await self._cuts.check(task, capture, probe_tools)
                 processing = process_step(capture, task, spec, page_tools, parser)
-                if spec.step is None or spec.step.role != "detail":  # a pagination checks its own notices
-                    return processing
-                return self._notices.watch(task, capture, prepare_fetch(task, spec, tools), processing)
+                return await self._notices.watch(task, capture, probe_tools, processing)
 
             try:
                 return await each_url(task, page_tools, process)

@@ -13,6 +13,7 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
+from swarm.crawler.executors.cut_pages import CutCheck
 from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login
 from swarm.crawler.executors.notices import NoticeCheck
@@ -78,6 +79,10 @@ class Scrape:
     def _notices(self) -> NoticeCheck:
         return NoticeCheck()
 
+    @cached_property
+    def _cuts(self) -> CutCheck:
+        return CutCheck()
+
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ScrapeSpec:
         """Parse and validate a spec.
@@ -102,6 +107,7 @@ class Scrape:
                 check_status(capture, spec.ok_status)
                 if task.request is not None:
                     check_login(capture, task.request)
+                await self._cuts.check(task, capture, tools)
                 page, parsed = await read_page(
                     capture, spec, tools.renderer, parse, fields=spec.extract, each=spec.each
                 )

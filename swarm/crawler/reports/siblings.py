@@ -19,6 +19,7 @@ from swarm.crawler.links.patterns import FEW_PAGES, is_top_level, is_unrelated, 
 from swarm.crawler.reports import catalog
 from swarm.storage.scratch import ScratchDatabase
 from swarm.stored_text import is_permanent_redirect
+from swarm.web.head import declares_end
 
 if TYPE_CHECKING:
     from swarm.api.results import Result
@@ -39,10 +40,6 @@ MAX_ECHOES: Final = 10
 MAX_SAMPLED_PAGES: Final = 40
 MAX_SAMPLE_BYTES: Final = 512 * 1024
 _NUMBER: Final = re.compile(r"\d")
-#: With one of these headers, a worker notices that a response is cut off.
-_FRAMING: Final = re.compile(
-    r"^(?:content-length:|transfer-encoding:|content-encoding: *gzip)", re.IGNORECASE | re.MULTILINE
-)
 
 #: ``body`` identifies the response, and ``source`` is the task that has it. A duplicate has only its source at first.
 #: One that redirects permanently is an alias, and never gets a body. ``content`` identifies the rows, and only HTML has
@@ -349,7 +346,7 @@ class SiblingIndex:
 
 def _is_whole(page: UrlOutcome) -> bool | None:
     """Return whether a document has its closing tag, or None if the lack of it is no sign of a cut."""
-    if page.has_closing_tag is False and (not page.answers or _FRAMING.search(page.answers[-1].head)):
+    if page.has_closing_tag is False and (not page.answers or declares_end(page.answers[-1].head)):
         return None
     return page.has_closing_tag
 
