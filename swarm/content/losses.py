@@ -17,8 +17,6 @@ class LossCode(StrEnum):
 
     #: A cookie exceeded a limit of the jar.
     DROPPED_COOKIE = "dropped_cookies"
-    #: A link that the crawl found set a cookie with a language or a currency.
-    SWITCHED_VERSION = "switched_version"
     #: The session was valid, but the site served the version of a page that guests see.
     GUEST_PAGE = "guest_pages"
     #: A page lacks the evidence of the login, and the session may have ended before it was fetched.

@@ -72,7 +72,7 @@ class Outlinks(Response, frozen=True, kw_only=True):
     steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_LINKS)] = ()
     #: The state of the pagination after this page.
     progress: Progress | None = None
-    #: The links that are declared as translations and have a query, such as ``/?lang=de``.
+    #: The links that are declared as translations and have a query, such as ``/?lang=de``, or that set a currency.
     translations: _Urls = ()
     #: The ``actions`` that are suspect only because a script or a late refresh leads to them.
     scripted: _Urls = ()

@@ -2,6 +2,8 @@
 
 New cookies are saved before the task can finish, so the root has them when it grants the page's links. They are
 not part of the result, which is written to the worker's disk.
+
+A link that a crawl finds, such as ``?cur=JPY``, may select another version of the site. It can save only session IDs.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.wire import CookieUpdate, LoginSession, SessionRequest
+from swarm.wire import Cookie, CookieUpdate, LoginSession, SessionRequest
 
 if TYPE_CHECKING:
     from swarm.worker.login_watch import LoginWatch
@@ -37,6 +39,9 @@ _RETRY_S: Final = 1.0
 _MAX_RENEWALS: Final = 2
 #: The form of a code for a language, a country or a currency.
 _LOCALE_CODE: Final = re.compile(r"[a-z]{2,3}(?:[-_][a-z]{2,4})?")
+#: A session ID has at least 64 bits. A shorter value is more likely a setting, such as a currency's number or rate.
+_MIN_TOKEN_CHARS: Final = 16
+_WORD: Final = re.compile(r"[^\W_]{2,}")
 
 
 class SharedCookies:
@@ -122,10 +127,10 @@ class SharedCookies:
     async def _save_changes(self, final_url: str | None = None) -> None:
         if self._request is not None and self._request.is_exchange:  # its requester keeps the cookies
             return
-        if changes := self._jar.take_changes():
-            stored = {unquote_plus(cookie.value or "").strip('"').lower() for cookie in changes}
-            if stored & _list_settings(self._link, final_url or self._link):
-                self._losses.add(LossCode.SWITCHED_VERSION)
+        changes = self._jar.take_changes()
+        if settings := _list_settings(self._link, final_url or self._link):
+            changes = tuple(cookie for cookie in changes if _is_token(cookie, settings))
+        if changes:
             update = CookieUpdate(fence=self._fence, cookies=changes)
             dropped = await _call_with_retries(partial(self._save, self._task, update))
             self._losses.add(LossCode.DROPPED_COOKIE, dropped or 0)
@@ -160,6 +165,13 @@ def _list_settings(link: str, final_url: str) -> set[str]:
         values.add(name)
     # A URL is not a setting: login pages store the page to return to.
     return {value for value in values if not value.startswith(("/", "http://", "https://"))}
+
+
+def _is_token(cookie: Cookie, settings: set[str]) -> bool:
+    """Return whether a cookie looks like a session ID, which later pages may need, instead of a link's setting."""
+    value = unquote_plus(cookie.value or "").lower()
+    words = {word for setting in settings for word in _WORD.findall(setting) if word.isalpha()}
+    return len(value) >= _MIN_TOKEN_CHARS and words.isdisjoint(_WORD.findall(value))
 
 
 async def _call_with_retries(call: Callable[[], Awaitable[_T]]) -> _T:

@@ -1,4 +1,4 @@
-"""A link that switches the language or currency changes no other page, or is reported."""
+"""A link that switches the language or currency changes no other page."""
 
 import itertools
 
@@ -45,14 +45,15 @@ def test_a_translation_does_not_set_cookies_for_other_pages(site, crawl, switch)
     assert not run.report.findings
 
 
-def test_a_translation_does_not_change_the_crawls_session(site, crawl):
+@pytest.mark.parametrize(("switch", "link"), [(TRANSLATION, "/?lang=de"), ('<a href="/?cur=EUR">€</a>', "/?cur=EUR")])
+def test_a_switch_does_not_change_the_crawls_session(site, crawl, switch, link):
     german, numbers = set(), itertools.count()
-    fill_shop(site, TRANSLATION, german.__contains__)
+    fill_shop(site, switch, german.__contains__)
     respond_to_product = site.by_cookies
 
     def respond(target, cookies):
         session = cookies or f"session={next(numbers)}"
-        if target == "/?lang=de":
+        if target == link:
             german.add(session)
         return respond_to_product(target, session) or set_cookie(site.pages["/"], session)
 
@@ -62,70 +63,38 @@ def test_a_translation_does_not_change_the_crawls_session(site, crawl):
     assert german
 
 
-def test_another_link_that_stores_a_currency_is_a_doubt(site, crawl):
-    fill_shop(site, '<a href="/?currency=EUR">€</a><a href="/?sort=price">Sort</a>', lambda cookies: "eur" in cookies)
-    site.pages["/?currency=EUR"] = set_cookie(html("Euros", "/p/1"), "currency=EUR")
-    site.pages["/?sort=price"] = set_cookie(html("Sorted"), "sorted=1")
-
-    run = crawl()
-
-    assert run.report.find("switched_version").count == 1
-    assert "/?currency=EUR" in run.summary
-    assert "--no-cookie-jar" in run.summary
-    without_jar = crawl(request=RequestOptions(cookie_jar=False))
-    assert (without_jar.rows, without_jar.report.findings) == (["$10.50"] * 6, ())
-    assert not crawl("/?currency=EUR", exclude=("/?*",)).report.find("switched_version")
-
-
-def test_any_query_value_that_a_link_stores_is_a_doubt(site, crawl):
-    for setting in ("vat=off", "store=2", "region=New%20York"):
-        site.pages[f"/?{setting}"] = set_cookie(html(f"<h1>{setting}</h1>"), setting)
-    site.page("/", *site.pages)
-
-    assert crawl().report.find("switched_version").count == 3
-
-
 @pytest.mark.parametrize(
-    ("link", "location", "is_reported"),
+    ("link", "cookie", "location"),
     [
-        ("/lang/de", "/", True),
-        ("/lang/pt-BR", "/pt-BR/", True),
-        ("/p/tea", "/p/tea-cosy", False),
-        ("/p/tea", None, False),
-        ("/sku/ab12", "/products/kettle", False),
+        ("/?cur=JPY", "cur=JPY", None),
+        ("/?money=sek", "money=2", "/"),
+        ("/?region=New%20York", "preferences=region:New%20York|page_size:20", None),
+        ("/lang/de", "language=de", "/"),
     ],
 )
-def test_a_link_that_stores_a_code_and_redirects_is_a_doubt(site, crawl, link, location, is_reported):
-    cookie = f"last={link.rpartition('/')[2]}"
-    site.pages[link] = set_cookie(html("<h1>Page</h1>"), cookie)
+def test_a_link_that_stores_a_setting_changes_no_other_page(site, crawl, link, cookie, location):
+    fill_shop(site, f'<a href="{link}">Switch</a>', lambda cookies: cookie.lower() in cookies)
+    site.pages[link] = set_cookie(html("Switched", "/p/1"), cookie)
     if location:
-        site.pages[location] = html("<h1>Target</h1>")
         site.pages[link] = Response(status=302, headers=(("Set-Cookie", cookie), ("Location", location)))
-    site.page("/", link)
-
-    assert bool(crawl().report.find("switched_version")) == is_reported
-
-
-def test_a_stored_return_url_is_not_a_setting(site, crawl):
-    site.pages["/enter?redirect_to=%2Fp%2F1"] = set_cookie(html("<h1>Welcome</h1>"), "back=%2Fp%2F1")
-    site.page("/", *site.pages)
 
     run = crawl()
 
-    assert run.served.requests["/enter?redirect_to=%2Fp%2F1"] == 1
-    assert not run.report.find("switched_version")
+    assert run.rows == ["$10.50"] * 6
+    assert run.served.requests[link] == 1
 
 
-@pytest.mark.parametrize("location", [None, "/", "/elsewhere"])
-def test_a_switch_is_reported_although_its_page_is_dropped(site, crawl, location):
-    fill_shop(site, '<a href="/?money=sek">kr</a>', lambda cookies: "money=sek" in cookies)
-    site.pages["/?money=sek"] = set_cookie(site.pages["/"], "money=sek")
-    if location:
-        site.page("/elsewhere")
-        site.pages["/?money=sek"] = Response(status=302, headers=(("Set-Cookie", "money=sek"), ("Location", location)))
+def test_a_start_url_may_store_a_setting(site, crawl):
+    fill_shop(site, "", lambda cookies: "cur=eur" in cookies)
+    site.pages["/?cur=EUR"] = set_cookie(html("Euros", "/p/1"), "cur=EUR")
 
-    run = crawl(exclude=("/elsewhere",))
+    assert crawl("/?cur=EUR").rows == ["8,90 €"] * 6
 
-    assert run.report.find("out_of_scope" if location == "/elsewhere" else "duplicate").count == 1
-    finding = run.report.find("switched_version")
-    assert (finding.count, finding.example) == (1, f"{run.served.origin}/?money=sek")
+
+def test_a_link_with_a_query_may_start_a_session(site, crawl):
+    session = "session=0123456789abcdef"
+    fill_shop(site, "", lambda cookies: session not in cookies)
+    site.page("/", "/?page=shop")
+    site.pages["/?page=shop"] = set_cookie(html("Shop", "/p/1"), session)
+
+    assert crawl().rows == ["$10.50"] * 6

@@ -31,7 +31,7 @@ from swarm.crawler.links.skips import Skip
 from swarm.errors import MalformedInput
 from swarm.urls.canonical import MAX_URL_CHARACTERS, canonical, host_of, join_url, route_of
 
-#: Embedded content of another type, such as a video, is not a document.
+#: Embedded content of another type, such as a video, is not a document. ``[href]`` also matches SVG's ``xlink:href``.
 _LINKS: Final = (
     "a[href], area[href], iframe[src], frame[src], link[href], "
     ':is(embed[src], object[data]):is([type*="pdf" i], [type*="html" i], :not([type]))'
@@ -43,6 +43,8 @@ _PLAIN_PATH: Final = re.compile(r"/?+(?:[\w~+,=-][\w.~+,=-]*+/?+)++", re.ASCII)
 _URL_LINE: Final = re.compile(r"^[ \t\ufeff]*(https?://[^\s<>\"]+)[ \t]*\r?$", re.MULTILINE)
 #: Once a text is known to list URLs, these may also be relative or have spaces, as in an XML sitemap.
 _LISTED_URL: Final = re.compile(r"^[ \t\ufeff]*((?:https?://|/\w)[^\t\r\n<>]*)", re.MULTILINE | re.IGNORECASE)
+#: Like a translation, such a link is fetched without cookies, because a site may store the currency in its session.
+_CURRENCY_SWITCH: Final = re.compile(r"[?&](?:set_?)?(?:currency(?:_?code)?|curr?|ccy)=[a-z]{3}(?:&|$)", re.IGNORECASE)
 _MAX_INVALID_URL_CHARS: Final = 200
 _HEADINGS: Final = "h1[id], h2[id], h3[id], h4[id], h5[id], h6[id]"
 #: A hash route that may name a heading, such as ``#/guide?id=install``.
@@ -237,13 +239,17 @@ def _html_references(
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None
         if node.tag == "link" and not (is_feed or "hreflang" in attributes or "next" in rel or "prev" in rel):
             continue
-        href = _normalize(attributes.get("href") or attributes.get("src") or attributes.get("data") or "", encoding)
+        href = _normalize(attributes.get("href") or _read_other_target(attributes), encoding)
         is_action = finds_actions and is_action_element(node)
         is_nofollow = nofollow or "nofollow" in rel
-        is_translation = "hreflang" in attributes and "?" in href
+        is_translation = "?" in href and ("hreflang" in attributes or _CURRENCY_SWITCH.search(href) is not None)
         yield _Reference(
             href, is_nofollow=is_nofollow, is_feed=is_feed, is_action=is_action, is_translation=is_translation
         )
+
+
+def _read_other_target(attributes: dict[str, str | None]) -> str:
+    return attributes.get("src") or attributes.get("data") or attributes.get("xlink:href") or ""
 
 
 def _target_references(

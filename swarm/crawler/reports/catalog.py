@@ -141,11 +141,6 @@ DROPPED_COOKIES: Final = _doubt(
     "pass the cookies that matter with `--cookie`",
     "cookie",
 )
-SWITCHED_VERSION: Final = _doubt(
-    LossCode.SWITCHED_VERSION.value,
-    "{count} stored part of the URL in a cookie, which may change the prices or language of later pages",
-    "use `--exclude` for such links, or `--no-cookie-jar`",
-)
 INVALID_SITEMAPS: Final = _note(
     LossCode.INVALID_SITEMAP.value, "{count} in robots.txt not read: the URL is invalid", noun="sitemap"
 )
