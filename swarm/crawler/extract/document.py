@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
+from itertools import chain
 from typing import Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
+_TEMPLATE_OR_FRAME: Final = re.compile(r"<(?:template|iframe\s[^<>]*srcdoc)", re.IGNORECASE)
 _PLACEHOLDER: Final = '<template id="'
 #: React's comments at the start and the end of a Suspense or Activity boundary.
 _BOUNDARY_STARTS: Final = ("$", "$?", "$~", "$!", "&")
@@ -18,16 +20,89 @@ _BOUNDARY_ENDS: Final = ("/$", "/&")
 #: The part ``S:1`` replaces the placeholder ``B:1`` of a boundary, or ``P:1`` of a segment inside another part.
 _PLACEHOLDER_ID: Final = re.compile(r"(.*)[BP]:([0-9a-f]+)")
 _PARTS: Final = ':is([hidden], table[hidden] :is(tbody, tr, colgroup), svg, math)[id*="S:"]'
+#: Besides custom elements, only these can have a shadow root.
+_SHADOW_HOSTS: Final = frozenset(
+    "article aside blockquote body div footer h1 h2 h3 h4 h5 h6 header main nav p section span".split()  # noqa: SIM905
+)
+_NESTED_DOCUMENTS: Final = "iframe[srcdoc], template[shadowrootmode]"
 #: The end of a comment that text follows.
 _TEXT_AFTER_COMMENT: Final = re.compile(r"-->\s*+[^<]")
 
 
-def is_streamed(source: str) -> bool:
-    """Return whether React may have sent parts of a page after their placeholders."""
-    return _PLACEHOLDER in source
+def assemble_document(tree: LexborHTMLParser, source: str, *, keeps_templates: bool = False) -> bool:
+    """Put streamed content, inline frames and shadow trees in place, and return whether the tree may have changed."""
+    if not _TEMPLATE_OR_FRAME.search(source):
+        return False
+    has_changed = _PLACEHOLDER in source
+    if has_changed:
+        _place_streamed_content(tree)
+    slots: list[LexborNode] = []
+    pending = tree.css(_NESTED_DOCUMENTS)
+    for element in pending:  # the list grows by what each element contains
+        if element.tag == "iframe":
+            pending += _insert_frame(element, tree)
+            has_changed = True
+        elif not keeps_templates and (host := _find_host(element)) is not None:
+            content = element.template_fragments()[0]
+            pending += content.css(_NESTED_DOCUMENTS)
+            slots += _attach_shadow_root(host, element, content, tree)
+            has_changed = True
+    for slot in slots:  # only now, because a slot may itself be assigned to a slot of an inner host
+        if slot.parent is not None:
+            slot.unwrap(delete_empty=True)
+    if slots:
+        tree.merge_text_nodes()
+    return has_changed
 
 
-def place_streamed_content(tree: LexborHTMLParser) -> None:
+def _insert_frame(frame: LexborNode, tree: LexborHTMLParser) -> list[LexborNode]:
+    """Insert the content of ``srcdoc`` after its frame, and return the frames and templates in it."""
+    content = tree.create_node("div")
+    for name in frame.attributes.keys() & {"class", "style", "hidden"}:  # they may hide it
+        content.attrs[name] = frame.attributes[name] or ""
+    frame.insert_after(content, move=True)
+    content.inner_html = frame.attributes["srcdoc"] or ""
+    for element in content.css("title, base, meta, link, style, script"):  # they do not apply to the outer page
+        element.decompose(recursive=False)
+    return content.css(_NESTED_DOCUMENTS)
+
+
+def _find_host(template: LexborNode) -> LexborNode | None:
+    """Return the element whose shadow root a template declares, or None if the template is inert."""
+    host = template.parent
+    if host is None or (template.attrs.get("shadowrootmode") or "").lower() not in ("open", "closed"):
+        return None
+    return host if host.tag in _SHADOW_HOSTS or "-" in (host.tag or "") else None
+
+
+def _attach_shadow_root(
+    host: LexborNode, template: LexborNode, content: LexborNode, tree: LexborHTMLParser
+) -> list[LexborNode]:
+    """Replace a host's children with its shadow tree, move them into their slots, and return the slots."""
+    template.decompose(recursive=False)
+    for style in content.css("style"):  # it applies only to the shadow tree, and would be the host's first text
+        style.decompose(recursive=False)
+    children = defaultdict(list)
+    for child in host.iter(include_text=True):
+        if not child.is_comment_node:
+            children[(child.attrs.get("slot") or "") if child.is_element_node else ""].append(child)
+    slots = content.css("slot")
+    for slot in slots:
+        if assigned := children.pop(slot.attrs.get("name") or "", None):
+            for fallback in list(slot.iter(include_text=True)):
+                fallback.decompose(recursive=False)
+            for child in assigned:
+                slot.insert_child(child, move=True)
+    for child in chain.from_iterable(children.values()):  # without a slot, it is not shown
+        if child.tag != "script":  # it may hold data
+            _keep_links(child, tree)
+            child.decompose(recursive=False)
+    for child in list(content.iter(include_text=True)):
+        host.insert_child(child, move=True)
+    return slots
+
+
+def _place_streamed_content(tree: LexborHTMLParser) -> None:
     """Move the hidden parts at the end of a response into place, as React's inline scripts do.
 
     Parts are placed from the document inwards, so each node moves once, and parts that form a cycle are never reached.

@@ -22,7 +22,7 @@ import enum
 import functools
 import importlib.util
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -65,6 +65,8 @@ class _PageStep:
     """A step that consults the value's page, or reports to it what could not be read."""
 
     apply: Callable[[Any, PageData | None], Any]
+    #: In a list, an item for which the step returns None keeps its position.
+    keeps_nulls: bool = False
 
     def __call__(self, value: Any) -> Any:
         return self.apply(value, None)
@@ -234,16 +236,26 @@ def split_filters(text: str) -> list[tuple[str, str]]:
     return [*parts, (keyword, text[start:].strip())]
 
 
-def _apply_to_items(steps: Iterable[Step], value: Any, page: PageData | None) -> list[Any]:
-    """Apply each step to each item of a list, as Scrapy's ``MapCompose`` does: flatten lists, and omit nulls."""
+def _apply_to_items(steps: Sequence[Step], value: Any, page: PageData | None) -> list[Any]:
+    """Apply each step to each item of a list, and flatten the results. Only a list of numbers keeps its nulls."""
     items = _list_items(value)
     for step in steps:
-        items = [result for item in items for result in _list_items(_apply_step(step, item, page))]
-    return items
+        results = []
+        for item in items:
+            result = None if item is None else _apply_step(step, item, page)
+            results += [None] if result is None and (item is None or _keeps_nulls(step)) else _list_items(result)
+        items = results
+    return items if any(map(_keeps_nulls, steps)) else [item for item in items if item is not None]
+
+
+def _keeps_nulls(step: Step) -> bool:
+    return isinstance(step, _PageStep) and step.keeps_nulls
 
 
 def _list_items(value: Any) -> list[Any]:
-    return [item for item in (value if isinstance(value, list) else [value]) if item is not None]
+    if value is None:
+        return []
+    return value if isinstance(value, list) else [value]
 
 
 def _build_regex_step(pattern: str, *, is_list: bool) -> Step:
@@ -359,4 +371,4 @@ def _build_number_step(decimal_mark: str, kind: _Input) -> Step:
             context.add_unreadable(value if kind is _Input.TEXT else text_in(value))
         return number
 
-    return _PageStep(convert)
+    return _PageStep(convert, keeps_nulls=True)

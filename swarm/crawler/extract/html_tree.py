@@ -3,7 +3,7 @@
 lexbor builds the tree according to the HTML Standard and evaluates CSS. For XPath, the tree is copied to libxml2.
 Copying takes four times as long as parsing, so it is done on demand and once per page.
 
-Streamed content is in its place, and text that comments divide is joined: see ``document``.
+Streamed content, shadow trees and inline frames are in place, and divided text is joined: see ``document``.
 
 The tree adapts to the selector, so that selectors written for other parsers still match:
 
@@ -25,7 +25,7 @@ from lxml import etree
 from parsel import Selector as Node
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
-from swarm.crawler.extract.document import is_streamed, join_divided_text, may_have_divided_text, place_streamed_content
+from swarm.crawler.extract.document import assemble_document, join_divided_text, may_have_divided_text
 from swarm.crawler.extract.lexbor_css import adapt_css
 from swarm.crawler.extract.nodes import iter_lineage
 from swarm.crawler.extract.selectors import ALL_TEXT, ROW, TEXT, Selector, read_selector
@@ -33,6 +33,7 @@ from swarm.crawler.extract.xpath import NOT_XML, all_of, first_of, nodes_of
 
 #: A temporary attribute that distinguishes a ``tbody`` in the source from one that the parser inserts.
 _TBODY_MARKER: Final = " swarm-written"
+_TABLE: Final = re.compile("<table", re.IGNORECASE)
 _TBODY: Final = re.compile(r"<tbody(?=[\s/>])", re.IGNORECASE)
 #: An XML comment cannot contain "--" or end with "-".
 _DOUBLE_HYPHEN: Final = re.compile(r"-(?=-|$)")
@@ -130,17 +131,17 @@ class HtmlPage:
 
 class _Tree:
     def __init__(self, text: str, variant: _Variant) -> None:
-        marked, marker_count = (text, 0) if variant.has_added_tbody else _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text)
+        removes_tbody = not variant.has_added_tbody and _TABLE.search(text) is not None
+        marked, marker_count = _TBODY.subn(rf"\g<0>{_TBODY_MARKER}", text) if removes_tbody else (text, 0)
         self._text, self._variant = text, variant
         self.is_marked = marker_count > 0
         self.has_templates = variant.has_templates
         self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=variant.has_whole_head)
         _remove_doctype(self.lexbor)
-        if is_streamed(text):
-            place_streamed_content(self.lexbor)
+        assemble_document(self.lexbor, text, keeps_templates=variant.has_templates)
         if not variant.has_divided_text and may_have_divided_text(text):
             join_divided_text(self.lexbor)
-        if not variant.has_added_tbody:
+        if removes_tbody:
             for body in self.lexbor.css("tbody"):
                 if _TBODY_MARKER.strip() in body.attrs:
                     del body.attrs[_TBODY_MARKER.strip()]

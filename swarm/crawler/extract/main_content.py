@@ -16,7 +16,7 @@ import trafilatura
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
 from swarm.crawler.extract.boilerplate import MAIN
-from swarm.crawler.extract.document import is_streamed, place_streamed_content
+from swarm.crawler.extract.document import assemble_document
 from swarm.crawler.extract.letter_counts import Counts, Evidence, Letters, count_letters
 from swarm.crawler.extract.nodes import iter_lineage, iter_siblings
 from swarm.crawler.extract.pruning import (
@@ -27,6 +27,7 @@ from swarm.crawler.extract.pruning import (
     prune_page,
     prune_teasers,
 )
+from swarm.crawler.extract.visible_text import read_text
 
 _TABLE_PART: Final = re.compile(r"<(?:thead|tbody|tfoot|tr)[\s>]")
 _ARTICLE_META: Final = 'meta[property="og:type"][content=article i]'
@@ -52,8 +53,7 @@ _DROPPED_LINK: Final = -0.5
 def select_content(page: str) -> LexborNode | None:
     """Return the element that holds a page's main content, with navigation removed."""
     tree = LexborHTMLParser(page.encode("utf-8", "replace"))
-    if is_streamed(page):
-        place_streamed_content(tree)
+    if assemble_document(tree, page):
         page = tree.html or ""
     body = tree.body
     if body is None:
@@ -253,7 +253,7 @@ def _read_title(body: LexborNode) -> str:
     """Return the text of the page's only ``h1``, or of the only one in its content. Another may name the site."""
     for css in ("h1", f"*:is({MAIN}, article) h1"):
         if len(headings := body.css(css)) == 1:
-            return " ".join(headings[0].text().split())
+            return read_text(headings[0], with_labels=True)
     return ""
 
 

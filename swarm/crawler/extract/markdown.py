@@ -14,7 +14,8 @@ from swarm.crawler.extract.formulas import Formula, find_delimiters, find_formul
 from swarm.crawler.extract.main_content import select_content
 from swarm.crawler.extract.markdown_code import CODE_LINES, flatten_code, set_code_languages
 from swarm.crawler.extract.markdown_labels import label_icons, label_tabs, number_lists
-from swarm.crawler.extract.visible_text import is_for_screen_readers
+from swarm.crawler.extract.nodes import iter_lineage
+from swarm.crawler.extract.visible_text import BLOCKS, STRUCK_TAGS, is_for_screen_readers, list_struck
 
 _PLAIN_TYPE: Final = re.compile(r"\s*text/(?:plain|(?:x-)?markdown|x-rst)\b", re.IGNORECASE)
 _HTML_DOCUMENT: Final = re.compile(r"\s*<(?:!doctype html|html)", re.IGNORECASE)
@@ -43,7 +44,8 @@ _CELL_EDGE: Final = re.compile(rf"{_CELL_START}(?:<br>| )*+|(?:<br>| ){{0,10}}{_
 #: These markers would let a page bypass the escaping, and control characters would let it command a terminal.
 _FORBIDDEN: Final = re.compile("[\ufdd0-\ufdd6\x00-\x08\x0e-\x1f\x7f-\x84\x86-\x9f]")
 _LITERAL: Final = ":is(pre, code, kbd, samp), *:is(pre, code, kbd, samp) *"
-_EMPHASIS: Final = "b, strong, i, em, s, del"
+_EMPHASIS: Final = "b, strong, i, em, del"
+_BLOCKS: Final = ", ".join(sorted(BLOCKS - {"br"}))
 _KEEPS_LINES: Final = re.compile(
     r"(?:white-space\s*:\s*|(?<!\S)whitespace-)(pre(?:-wrap|-line)?|break-spaces)(?![\w-])"
 )
@@ -93,6 +95,7 @@ def convert_element(content: LexborNode | None, resolve_url: Callable[[str], str
     flatten_code(content)
     _resolve_links(content, resolve_url)
     _expand_row_spans(content)
+    _mark_struck(content)
     _normalize_tables(content)
     _split_code_in_cells(content)
     _protect_emphasis(content)
@@ -236,6 +239,31 @@ def _list_prose(content: LexborNode) -> list[LexborNode]:
     literal = {element.mem_id for element in content.css(_LITERAL)}
     nodes = content.traverse(include_text=True)
     return [node for node in nodes if node.is_text_node and node.parent and node.parent.mem_id not in literal]
+
+
+def _mark_struck(content: LexborNode) -> None:
+    """Put all struck-out text in ``del`` elements that are not nested and hold no blocks, as Markdown requires."""
+    struck = list_struck(content)
+    literal = {element.mem_id for element in content.css("*:is(pre, code) *")} if struck else set()
+    ids = {element.mem_id for element in struck} - literal
+    for element in struck:
+        if element.mem_id in ids and ids.isdisjoint(parent.mem_id for parent in iter_lineage(element.parent)):
+            _strike_children(element)
+    for element in struck:
+        if element.tag in STRUCK_TAGS and element.mem_id != content.mem_id:
+            element.unwrap(delete_empty=True)
+
+
+def _strike_children(element: LexborNode) -> None:
+    mark = None
+    for child in list(element.iter(include_text=True)) if element.tag != "pre" else ():
+        if child.is_element_node and child.css_first(_BLOCKS):
+            _strike_children(child)
+            mark = None
+        elif mark is not None or child.text().strip():
+            if mark is None:
+                child.insert_before(mark := element.parser.create_node("del"), move=True)
+            mark.insert_child(child, move=True)
 
 
 def _protect_emphasis(content: LexborNode) -> None:

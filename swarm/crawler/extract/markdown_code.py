@@ -9,6 +9,9 @@ from typing import Final
 
 from selectolax.lexbor import LexborNode
 
+from swarm.crawler.extract.nodes import iter_lineage
+from swarm.crawler.extract.visible_text import list_struck
+
 CODE_LINES: Final = 'div, p, .line, [data-line], [style*="display:block"], [style*="display: block"]'
 #: Highlighters make line numbers unselectable, by class or inline style.
 _LINE_NUMBERS: Final = 'pre :is(span:is(.ln, .lnt, .line-number, [style*="user-select"]), div.gutter)'
@@ -45,6 +48,7 @@ def flatten_code(content: LexborNode) -> None:
     for line_break in content.css("pre br"):
         line_break.replace_with("\n")
     _end_lines(content)
+    _remove_replaced(content)
     for block in content.css(f"pre:has({', '.join(_CHANGES.values())}):not(pre *)"):
         _add_diff_signs(block)
     for element in reversed(content.css("pre :not(pre > code:only-child)")):  # that one may name the language
@@ -64,6 +68,17 @@ def _end_lines(content: LexborNode) -> None:
         is_blank_line = line.next.mem_id in ids and following.isspace()
         if is_blank_line or not following.startswith("\n"):
             line.insert_child("\n")
+
+
+def _remove_replaced(content: LexborNode) -> None:
+    """Remove struck-out code that would read as one value with its replacement. Whole lines get a sign instead."""
+    for element in list_struck(content):
+        if element.next is None or not any(parent.tag in ("pre", "code") for parent in iter_lineage(element.parent)):
+            continue
+        text = element.text()
+        is_joined = text[-1:].isalnum() and element.next.text()[:1].isalnum()
+        if "\n" not in text and (is_joined or element.next.tag == "ins"):
+            element.decompose(recursive=False)
 
 
 def _add_diff_signs(block: LexborNode) -> None:

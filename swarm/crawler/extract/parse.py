@@ -347,7 +347,9 @@ def _read_auto(row: Field) -> tuple[str, str | None]:
 
 
 def is_found(value: Any) -> bool:
-    """Return whether a field has a value. 0 and False count as values."""
+    """Return whether a field has a value. 0 and False count as values, but a list of nulls does not."""
+    if isinstance(value, list):
+        return any(item is not None for item in value)
     return bool(value) or value == 0
 
 

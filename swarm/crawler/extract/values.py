@@ -126,7 +126,7 @@ def _number_in_runs(runs: Sequence[Run], decimal_mark: str, context: NumberConte
 def _strike_former_price(runs: Sequence[Run]) -> Sequence[Run]:
     """Strike out what a class names a former price, but only among prices: other numbers can be "old" too."""
     former = "".join(run.text for run in runs if run.is_former)
-    current = "".join(run.text for run in runs if not run.is_former)
+    current = "".join(run.text for run in runs if not (run.is_former or run.is_struck))
     if not all(_HAS_CURRENCY.search(text) and re.search(r"\d", text) for text in (former, current)):
         return runs
     return [run._replace(is_struck=True) if run.is_former else run for run in runs]

@@ -5,6 +5,7 @@ Style sheets are not loaded, so an element is judged by its own markup, includin
 | Element | Rule | Exceptions |
 |---|---|---|
 | hidden | ``is_hidden``: never read | The element that the user selected; a wrapper of the whole page |
+| struck out | ``is_struck``: read if nothing else is | Articles never read it; Markdown marks it |
 | text for screen readers | ``is_for_screen_readers``: read if nothing else is | ``text:``, lists and prose keep it |
 | footnote mark | ``is_footnote_mark``: not part of a value | ``text:``, lists and prose keep it |
 | form control | ``read_control``: its displayed value | A number beside a printed one; lists, products and prose |
@@ -57,6 +58,11 @@ _SHOWING_CLASS: Final = re.compile(
 _MAY_BE_HIDDEN: Final = (
     f":is({', '.join(sorted(_NOT_RENDERED))}, dialog, [hidden], [style], [class*=hid], [class*=-none], [class*=sort])"
 )
+STRUCK_TAGS: Final = frozenset({"del", "s", "strike"})
+_STRUCK_STYLE: Final = re.compile(r"text-decoration(?:-line)?\s*:[^;]*line-through", re.IGNORECASE)
+#: Utility classes of Tailwind and Bootstrap. One with a condition, such as ``hover:line-through``, does not count.
+_STRUCK_CLASS: Final = re.compile(r"(?<!\S)!?(?:tw[-:]|text-(?:decoration-)?)?(?:line-|strike-?)through!?(?!\S)")
+_MAY_BE_STRUCK: Final = f":is({', '.join(sorted(STRUCK_TAGS))}, [style*=through i], [class*=through])"
 _SCREEN_READER_CLASS: Final = re.compile(r"(?<!\S)(?:(?:tw-)?sr-only|visually-?hidden|screen-reader-text)(?!\S)")
 _FOOTNOTE_CLASS: Final = re.compile(r"(?<!\S)footnote-?ref(?:erence)?(?!\S)")
 _INPUTS_WITHOUT_TEXT: Final = frozenset(
@@ -93,10 +99,10 @@ MODIFIER_CLASS: Final = re.compile(r"(?<![a-z])(?:has|with|without|no|tag)[-_]\S
 #: Matches an element's tag and its names, in lower case.
 FORMER_PRICE_NAME: Final = re.compile(
     r"(?<![a-z])(?:old|was(?!h))|strike|through|crossed|compare.?(?:at|price)|price.{0,3}compare|before|previous"
-    r"|original|list.?price|rrp|msrp|uvp|barr|^(?:del|s) "
+    r"|original|list.?price|rrp|msrp|uvp|barr"
 )
 #: Other elements pass on their parent's formatting.
-_STYLED_TAGS: Final = frozenset({"del", "s", "strike", "sub", "sup", "svg"})
+_STYLED_TAGS: Final = STRUCK_TAGS | {"sub", "sup", "svg"}
 _STYLE_ATTRIBUTES: Final = frozenset({"class", "style", "role", "aria-hidden"})
 #: An end tag, a tag with an attribute, or one that is often left open. ``List<String>`` and ``a<b`` have none.
 _MARKUP: Final = re.compile(
@@ -171,6 +177,21 @@ def remove_hidden(root: LexborNode) -> None:
             element.decompose(recursive=False)
 
 
+def is_struck(tag: str | None, attributes: Mapping[str, str | None]) -> bool:
+    """Return whether an element draws a line through its content, which is then no longer valid."""
+    if tag in STRUCK_TAGS:
+        return True
+    if (style := attributes.get("style")) and _STRUCK_STYLE.search(style):
+        return True
+    classes = attributes.get("class") or ""
+    return "through" in classes and _STRUCK_CLASS.search(classes) is not None
+
+
+def list_struck(root: LexborNode) -> list[LexborNode]:
+    """Return the struck-out elements in a tree, in document order."""
+    return [element for element in root.css(_MAY_BE_STRUCK) if is_struck(element.tag, element.attributes)]
+
+
 def is_for_screen_readers(attributes: Mapping[str, str | None]) -> bool:
     """Return whether an element is read aloud but not displayed."""
     classes = attributes.get("class") or ""
@@ -218,10 +239,10 @@ def _add_decimal_mark(match: re.Match[str]) -> str:
 
 
 def join_text(runs: Iterable[Run]) -> str:
-    """Return the text of runs, with whitespace collapsed."""
+    """Return the text of runs, with whitespace collapsed. Struck-out text is omitted, unless there is no other."""
     pieces = []
     was_raised = False
-    runs = list(runs)
+    runs = _drop_struck(list(runs))
     for index, run in enumerate(runs):
         if run.is_control and _is_beside_amount(runs, index):
             pieces.append(" ")
@@ -239,6 +260,16 @@ def join_text(runs: Iterable[Run]) -> str:
     if _CENTS in text:
         text = _NAMED_CENTS.sub(_add_decimal_mark, text).replace(_CENTS, "")
     return " ".join(separate_superscripts(text).split())
+
+
+def _drop_struck(runs: list[Run]) -> list[Run]:
+    current = [run for run in runs if not run.is_struck]
+    return current if has_words(run.text for run in current if not run.is_footnote) else runs
+
+
+def has_words(texts: Iterable[str]) -> bool:
+    """Return whether any text has a letter or a digit. A currency sign alone does not replace a struck-out price."""
+    return any(character.isalnum() for text in texts for character in text)
 
 
 def _would_join_digits(pieces: list[str], text: str) -> bool:
@@ -346,7 +377,7 @@ def _inherit(style: Run, element: LexborNode, tag: str, attributes: Mapping[str,
     if tag not in _STYLED_TAGS and _STYLE_ATTRIBUTES.isdisjoint(attributes):
         return style
     return Run(
-        is_struck=style.is_struck or tag in ("del", "s", "strike") or "line-through" in (attributes.get("style") or ""),
+        is_struck=style.is_struck or is_struck(tag, attributes),
         is_superscript=style.is_superscript or tag == "sup",
         is_cents=style.is_cents or _CENTS_CLASS.search(attributes.get("class") or "") is not None,
         is_footnote=style.is_footnote or is_footnote_mark(element),

@@ -218,7 +218,7 @@ class ReportBuilder:
 
     def _add_values(self, row: Mapping[str, Any]) -> None:
         names = row.keys() - self._fields_with_values
-        self._fields_with_values.update(name for name in names if row[name] not in (None, "", []))
+        self._fields_with_values.update(name for name in names if _has_value(row[name]))
 
     def _add_joins(self, result: Result) -> None:
         if result.role is None and not (self.job.crawl and self.job.crawl.rules.has_steps):
@@ -362,3 +362,7 @@ def read_report(client: Client, job: str) -> JobReport:
     for result in client.results(job, follow=True):
         builder.add(result)
     return builder.finish(client)
+
+
+def _has_value(value: Any) -> bool:
+    return any(item is not None for item in value) if isinstance(value, list) else value not in (None, "")

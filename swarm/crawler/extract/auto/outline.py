@@ -15,7 +15,7 @@ from swarm.crawler.extract.auto.body.layout import Layout, Paragraph, Totals
 from swarm.crawler.extract.auto.body.model import choose_paragraphs
 from swarm.crawler.extract.boilerplate import NEVER_CONTENT
 from swarm.crawler.extract.formulas import map_tex
-from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden, separate_superscripts
+from swarm.crawler.extract.visible_text import BLOCKS, SUPERSCRIPT, is_hidden_markup, is_struck, separate_superscripts
 
 _NEIGHBOUR_LINKS: Final = "a:is([rel~=prev], [rel~=next], *:is(.pager, .pagination, .previous, .prev, .next) *)"
 _DESCRIPTION: Final = 'meta[property="og:description"], meta[name=description]'
@@ -133,5 +133,7 @@ class Outline:
             node = node.next
 
     def _is_skipped(self, element: LexborNode, skipped: set[int]) -> bool:
+        tag, attributes = element.tag, element.attributes
+        is_skipped = element.mem_id in skipped or is_hidden_markup(tag, attributes) or is_struck(tag, attributes)
         # Scripts reveal a hidden page, and an unclosed nav swallows the rest of one.
-        return (element.mem_id in skipped or is_hidden(element)) and element.css_first("h1, main") is None
+        return is_skipped and element.css_first("h1, main") is None

@@ -21,6 +21,7 @@ from swarm.crawler.extract.learning.locate import Match, Value, find_matches, fi
 from swarm.crawler.extract.learning.paths import iter_ancestors, list_follower_selectors, list_followers, list_selectors
 from swarm.crawler.extract.parse import is_found, records_of
 from swarm.crawler.extract.values import number_in
+from swarm.crawler.extract.visible_text import list_struck
 from swarm.errors import MalformedInput
 
 if TYPE_CHECKING:
@@ -71,7 +72,6 @@ _POSITION: Final = re.compile(r":nth-of-type\(\d+\)|^\w+ \+ ")
 #: Unlike the cells of a table, more paragraphs than this are unusual even if every row has them.
 MAX_USUAL_PARAGRAPHS: Final = 3
 _SENTENCE_END: Final = re.compile(r"[^.][.!?。]$")
-_STRUCK: Final = "del, s, strike, [style*=line-through]"
 _SYNONYMS: Final = dict.fromkeys(("name", "title"), r"name(?!=)|title|headline|\bh1\b")
 _BOILERPLATE: Final = re.compile(r"(?<![a-z])(?:nav|aside|footer|menu|sidebar|related|comments?)(?![a-z])")
 
@@ -253,9 +253,9 @@ def _rate_name(name: str, expression: str) -> float:
 
 def _list_struck(sample: Sample, each: str | None) -> list[list[Any]]:
     """Return the struck-out values of each row, or nothing if a known value is among them."""
-    if each is None or not sample.page.elements(_STRUCK) or read_field("each", each).gives_json:
+    if each is None or not list_struck(sample.page.elements(":root")[0]) or read_field("each", each).gives_json:
         return []
-    texts = [[" ".join(one.text().split()) for one in row.css(_STRUCK)] for row in list_rows(sample.page, each)]
+    texts = [[" ".join(one.text().split()) for one in list_struck(row)] for row in list_rows(sample.page, each)]
     struck = [[*row, *map(number_in, row)] for row in texts]
     return [] if _has_struck(sample.values, struck) else struck
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from selectolax.lexbor import LexborHTMLParser, LexborNode
 
+from swarm.crawler.extract.document import assemble_document
 from swarm.crawler.extract.visible_text import BLOCKS
 from swarm.crawler.outputs.markdown.links import CONTAINERS, FENCED_CODE
 
@@ -37,6 +38,7 @@ _NOT_LETTER: Final = re.compile(r"[\W_]+")
 def describe_targets(page: str) -> dict[str, Any]:
     """Return the checksums of a page's blocks of text, and the block at which each of its IDs starts."""
     tree = LexborHTMLParser(page.encode("utf-8", "replace"))
+    assemble_document(tree, page)
     tree.strip_tags(["script", "style", "svg"])
     blocks: list[int] = []
     ids: dict[str, int] = {}

@@ -156,7 +156,7 @@ def test_only_the_row_with_an_unreadable_number_has_its_text():
     page = "<li><b>18k gold</b><i>1</i><i>3 B</i></li><li><b>sold out</b><i>2</i></li>"
 
     assert read_rows(page, {"one": "b number:", "all": "i number: all:"}, "li") == [
-        {"one": None, "all": [1], "_unreadable": {"one": "18k gold", "all": "3 B"}},
+        {"one": None, "all": [1, None], "_unreadable": {"one": "18k gold", "all": "3 B"}},
         {"one": None, "all": [2]},
     ]
 

@@ -163,7 +163,7 @@ def test_extractors_agree_on_what_a_class_hides(classes: str, is_visible: bool) 
         ("10<sup>3</sup>", "10^3", None),
         ("250<sup>9</sup>", "250^9", 250),
         ("25 m<sup>2</sup>", "25 m2", 25),
-        ("<del>$20</del> $15", "$20 $15", 15),
+        ("<del>$20</del> $15", "$15", 15),
         ("<span class=sortkey>0007</span>1.5", "1.5", 1.5),
         ("<input value=12> kg", "12 kg", 12),
         ("$5 <input value=1>", "$5", 5),

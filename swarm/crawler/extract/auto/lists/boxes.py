@@ -16,7 +16,9 @@ from swarm.crawler.extract.visible_text import (
     BLOCKS,
     MODIFIER_CLASS,
     SUPERSCRIPT,
+    has_words,
     is_hidden_markup,
+    list_struck,
     separate_superscripts,
 )
 
@@ -54,6 +56,7 @@ class Box:
         text: The cached result of ``Layout.read_text``.
         kind: The tag and the first class without digits, which repeated elements share.
         is_title: It is a heading, or its class names it a title.
+        is_struck: It or an ancestor is struck out.
         size: The number of characters in its text.
         shape: A bit for each kind of descendant that has text. Similar elements share most bits.
     """
@@ -71,6 +74,7 @@ class Box:
     text: str | None = None
     kind: str = ""
     is_title: bool = False
+    is_struck: bool = False
     size: int = 0
     shape: int = 0
 
@@ -118,6 +122,7 @@ class Layout:
         #: Each piece after whatever separates it from the previous one.
         self._spaced: list[str] = []
         self._read(_Filter(body, reads_all=reads_all))
+        self._has_struck = self._mark_struck(body)
 
     @cached_property
     def by_kind(self) -> dict[str, list[Box]]:
@@ -129,9 +134,22 @@ class Layout:
         return boxes
 
     def read_text(self, box: Box) -> str:
+        """Return a box's text. Struck-out text is omitted, unless there is no other."""
         if box.text is None:
-            box.text = separate_superscripts("".join(self._spaced[box.text_start : box.text_stop])).lstrip()
+            pieces = self._spaced[box.text_start : box.text_stop]
+            text = self._join_current(pieces, box) if self._has_struck else ""
+            box.text = separate_superscripts(text or "".join(pieces)).lstrip()
         return box.text
+
+    def _join_current(self, pieces: list[str], box: Box) -> str:
+        """Return the pieces of a box that are not struck out, or "" if they have no words."""
+        current = []
+        for piece, owner in zip(pieces, self.owners[box.text_start : box.text_stop], strict=True):
+            if not owner.is_struck:
+                current.append(piece)
+            elif piece.startswith(" "):
+                current.append(" ")
+        return " ".join("".join(current).split()) if has_words(current) else ""
 
     def list_inside(self, box: Box) -> list[Box]:
         """Return a box and its descendants."""
@@ -155,6 +173,13 @@ class Layout:
     def find_href(self, box: Box) -> str:
         """Return the address of the first link in or around a box, or ""."""
         return next((self.boxes[index].href for index in range(box.index, box.stop) if self.boxes[index].href), "")
+
+    def _mark_struck(self, body: LexborNode) -> bool:
+        """Set ``is_struck`` on the boxes, and return whether the page has struck-out elements."""
+        struck = {element.mem_id for element in list_struck(body)}
+        for box in self.boxes[1:] if struck else ():
+            box.is_struck = box.element.mem_id in struck or (box.parent is not None and box.parent.is_struck)
+        return bool(struck)
 
     def _read(self, rules: _Filter) -> None:
         boxes, texts, owners, spaced = self.boxes, self.texts, self.owners, self._spaced

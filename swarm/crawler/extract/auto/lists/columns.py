@@ -29,7 +29,7 @@ _HEADING_RANKS: Final = {tag: rank for rank, tag in enumerate(sorted(HEADINGS, r
 AMOUNT: Final = re.compile(rf"{CURRENCY}\.?\s?\d|\d\s?{CURRENCY}")
 _CURRENCY: Final = re.compile(CURRENCY)
 _NOT_PRICE_NAMES: Final = frozenset(
-    {"del", "s", "strike", "strikethrough", "through", "crossed", "old", "was", "rrp", "msrp", "compare", "saving"}
+    {"del", "strike", "strikethrough", "through", "crossed", "old", "was", "rrp", "msrp", "compare", "saving"}
 )
 _NOT_PRICE: Final = re.compile(r"(?i)\b(?:save|off|was|rrp|msrp|shipping|delivery|orders?|over|under|coupon)\b")
 #: In "Antora 4, blue, $139.95", the part before the amount.
@@ -165,10 +165,14 @@ def _read_price(layout: Layout, record: Box, title: Box, numbers: NumberContext 
             for outer in _iter_small_ancestors(layout.owners[index], record)
             if outer is not record and len(layout.read_text(outer)) <= MAX_LABEL_CHARACTERS
         )
-        if not any(label.is_named(_NOT_PRICE_NAMES) for label in labels):
+        if not any(map(_is_other_amount, labels)):
             source = box.element.html if is_split else escape(_OTHER_NUMBERS.sub("", text))
             return _read_amount(source or "", printed, numbers)
     return None
+
+
+def _is_other_amount(label: Box) -> bool:
+    return label.is_struck or label.is_named(_NOT_PRICE_NAMES)
 
 
 def _read_amount(source: str, printed: str, numbers: NumberContext | None) -> int | float | None:

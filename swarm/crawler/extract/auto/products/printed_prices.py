@@ -15,7 +15,7 @@ from swarm.crawler.extract.auto.products.layout import MAX_LABEL_CHARS, Text, de
 from swarm.crawler.extract.numbers.amounts import expand_multipliers
 from swarm.crawler.extract.numbers.context import NumberContext
 from swarm.crawler.extract.values import number_in_html
-from swarm.crawler.extract.visible_text import FORMER_PRICE_NAME
+from swarm.crawler.extract.visible_text import FORMER_PRICE_NAME, is_struck
 
 #: The evidence that an amount is the product's price. A "name" is a class or an ID.
 WEIGHTS: Final = {
@@ -53,7 +53,6 @@ _NOT_AN_AMOUNT: Final = re.compile(r"%|[^\W\d]{2}")
 _LEAD_IN: Final = re.compile(r"^.*[^\d\s.,']")
 _PRICE_NAME: Final = re.compile(r"pri[cjsxz]|prei[sc]|pre[cz]|[cz]ena|fiyat|prc")
 _CURRENT_NAME: Final = re.compile(r"sale|special|current|final|actual|offer|promo|(?<![a-z])(?:now|new|our|main)|^ins ")
-_LINE_THROUGH: Final = re.compile(r"^(?:del|s|strike) |line-through")
 _OTHER_NAME: Final = re.compile(
     r"ship|deliver|sav(?:e|ing)|instal|month|financ|credit|coupon|warrant|total|conv|price-tax"
     r"|(?<![a-z])(?:unit|per|excl\w*|fee)(?![a-z])"
@@ -174,8 +173,12 @@ def _read_price(text: Text, ancestors: Sequence[LexborNode], label: str, numbers
         "distance": (abs(text.position) // 4).bit_length(),
     }
     sign = (money[1] or money[2]) if money else ""
-    is_struck = any(map(FORMER_PRICE_NAME.search, names[: depth + 2]))
-    return Price(amount, sign, text.position, ancestors[depth:], is_struck, signals, original)
+    is_former = any(map(_is_former, ancestors[: depth + 2], names))
+    return Price(amount, sign, text.position, ancestors[depth:], is_former, signals, original)
+
+
+def _is_former(element: LexborNode, name: str) -> bool:
+    return FORMER_PRICE_NAME.search(name) is not None or is_struck(element.tag, element.attributes)
 
 
 def _read_amount(source: str, numbers: NumberContext | None, *, is_money: bool) -> int | float | None:
@@ -203,7 +206,7 @@ def _mark_former(prices: Sequence[Price]) -> None:
 def _is_crossed_out_beside(price: Price, other: Price) -> bool:
     """Return whether the markup itself draws a line through a price next to another, whatever their ratio."""
     return abs(other.position - price.position) <= _UNSTYLED_LIMITS[0] and any(
-        _LINE_THROUGH.search(describe(element)) for element in price.ancestors[:_DEPTH]
+        is_struck(element.tag, element.attributes) for element in price.ancestors[:_DEPTH]
     )
 
 
