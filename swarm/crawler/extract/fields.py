@@ -240,7 +240,7 @@ def _apply_to_items(steps: Sequence[Step], value: Any, page: PageData | None) ->
     """Apply each step to each item of a list, and flatten the results. Only a list of numbers keeps its nulls."""
     items = _list_items(value)
     for step in steps:
-        results = []
+        results: list[Any] = []
         for item in items:
             result = None if item is None else _apply_step(step, item, page)
             results += [None] if result is None and (item is None or _keeps_nulls(step)) else _list_items(result)
