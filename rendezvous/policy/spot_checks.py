@@ -36,6 +36,8 @@ MIN_REFETCH_RATE: Final = 0.01
 MAX_WORKERS: Final = 3
 #: Three fetches each for two workers, which will probably meet on a page that has two random variants.
 MAX_FETCHES: Final = 6
+#: If one worker gets a page this often in a row, the others cannot take it, for example because they are cooling off.
+MAX_CONSECUTIVE_FETCHES: Final = 3
 #: Each time that a worker is outvoted, it must pass this many additional checks.
 OUTVOTED_PENALTY: Final = 10
 #: The penalty is bounded, because an honest worker may have crawled a site that changes on every request.
@@ -135,7 +137,8 @@ def choose_step(fetches: Sequence[Sighting], *, available: Set[Address], trusted
     """
     latest = fetches[-1].worker
     parties = {fetch.worker for fetch in fetches}
-    may_continue = len(fetches) < MAX_FETCHES
+    recent = [fetch.worker for fetch in fetches[-MAX_CONSECUTIVE_FETCHES:]]
+    may_continue = len(fetches) < MAX_FETCHES and recent.count(latest) < MAX_CONSECUTIVE_FETCHES
     if _is_changing(fetches):
         # Any worker could invent a page that nobody else sees, so a trusted worker's fetch is preferred.
         awaits_trusted = latest not in trusted and not trusted.isdisjoint(available)

@@ -76,6 +76,13 @@ def test_only_another_worker_confirms_a_result(history: str, comparison: Compari
     [
         ("a1", "a", Step.GIVE_UP),
         ("a1 a1", "ab", Step.ASK_OUTSIDER),
+        ("a1 a1 a1", "ab", Step.GIVE_UP),
+        ("a1 b2 a1 b2 a1", "ab", Step.ASK_PARTY),
+        ("a1 b! a1 b! a1 b!", "abc", Step.GIVE_UP),
+        ("a1 b2 a3 b4 a1", "ab", Step.ASK_PARTY),
+        ("a1 b2 a3 a4", "ab", Step.ASK_PARTY),
+        ("t1 b2 c3", "bc", Step.ACCEPT),
+        ("t1 b2 c3 b4 c5 b6", "tbc", Step.ACCEPT),
         ("a1 b! a1", "abc", Step.ASK_OUTSIDER),
         ("a1 b!", "ab", Step.ASK_PARTY),
         ("a1 b!", "b", Step.GIVE_UP),
