@@ -190,34 +190,28 @@ class SpotChecks:
         The pages are taken in the order of their chances, so that a mismatch extends the sample to the rest.
         """
         record = self._records.setdefault((worker, boot), _ParserRecord())
-        draws = sorted((self._chance(), index) for index in items)
-        tasks: Mapping[TaskId, CheckedTask] = {}
-        if draws[0][0] < check_rate(record.streak):
-            ids = [item.task for item in items.values()]
-            _, tasks = await self._ledger.read(
-                lambda reader: reader.spot_check_tasks(worker, ids, acceptance="trust"), brief=True
-            )
         results: dict[int, DoneItem | Refusal] = {}
         started_at = self._clock()
-        for chance, index in draws:
-            item = items[index]
+        for chance, index in sorted((self._chance(), index) for index in items):
             if chance >= check_rate(record.streak):
                 record.has_unchecked = True
-            elif self._clock() - started_at > MAX_CHECK_S:
-                results[index] = RETRY_LATER
-            elif item.task in tasks:
-                results[index] = await self._check_sample(item, tasks[item.task], worker.address, record)
+                break
+            is_late = self._clock() - started_at > MAX_CHECK_S
+            results[index] = RETRY_LATER if is_late else await self._check_sample(items[index], worker, record)
         return results
 
-    async def _check_sample(
-        self, item: DoneItem, task: CheckedTask, worker: Address, record: _ParserRecord
-    ) -> DoneItem | Refusal:
-        difference = await self._parse_again(item, task, []) or Difference()
+    async def _check_sample(self, item: DoneItem, worker: WorkerRef, record: _ParserRecord) -> DoneItem | Refusal:
+        _, tasks = await self._ledger.read(
+            lambda reader: reader.spot_check_tasks(worker, [item.task], acceptance="trust"), brief=True
+        )
+        if item.task not in tasks:  # the lease has ended
+            return item
+        difference = await self._parse_again(item, tasks[item.task], []) or Difference()
         if isinstance(difference, Refusal):
             return difference
         record.streak = 0 if difference.description or difference.is_amended else record.streak + 1
         if difference.description:
-            return _refute(item, difference, worker, follows_unchecked=record.has_unchecked)
+            return _refute(item, difference, worker.address, follows_unchecked=record.has_unchecked)
         return item
 
     async def _check_pages(
