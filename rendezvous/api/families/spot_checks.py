@@ -103,6 +103,7 @@ class Difference:
 class _ParserRecord:
     """The checks of one boot of a worker, in jobs without second fetches. A restart may have changed its parser."""
 
+    #: The results since the last difference. Unchecked ones count too, because the root pays for every check.
     streak: int = 0
     has_unchecked: bool = False
 
@@ -195,6 +196,7 @@ class SpotChecks:
         for chance, index in sorted((self._chance(), index) for index in items):
             if chance >= check_rate(record.streak):
                 record.has_unchecked = True
+                record.streak += len(items) - len(results)
                 break
             is_late = self._clock() - started_at > MAX_CHECK_S
             results[index] = RETRY_LATER if is_late else await self._check_sample(items[index], worker, record)
