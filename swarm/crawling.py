@@ -22,7 +22,7 @@ from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.outputs.downloads import save_files
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.catalog import UNREADABLE
-from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_report
+from swarm.crawler.reports.verdict import Verdict, log_report, raise_for_crawl
 from swarm.errors import MalformedInput
 from swarm.jobs.option_types import Part
 from swarm.jobs.runner import open_run
@@ -86,14 +86,14 @@ def crawl(
     Returns:
         An iterator of dictionaries with ``_url`` and the extracted fields. Pages where no selector matches produce no
         row. If no fields are given, each row has the response body in ``_body``. After the last row, its ``verdict``
-        says whether the crawl is complete. An incomplete crawl is also logged as a warning.
+        says whether the crawl is complete.
 
     Raises:
         MalformedInput: A URL, a selector, the schema or the request options are invalid, ``each`` or ``schema`` is
             passed without fields, or an example is not on the first page.
         BadRun: The login expired, or rows from the previous run are missing. Raised after the last row.
-        IncompleteRun: The option ``strict`` is set, and the crawl is incomplete or has a broken link. Raised after the
-            last row.
+        IncompleteRun: The crawl is incomplete, or it has a broken link and the option ``strict`` is set. Raised after
+            the last row.
         SwarmError: The swarm failed to start or rejected the job, a result was unreadable, or every page failed.
 
     Example:
@@ -195,7 +195,7 @@ def _run_crawl(
     run.is_finished = not report.find(UNREADABLE.code)  # another call may be able to read them
     log_report(report, _log)
     state.verdict = Verdict.of(report)
-    raise_for_report(report, strict=job.strict)
+    raise_for_crawl(report, strict=job.strict)
 
 
 def _open_local(job: JobDefinition) -> Client:

@@ -193,7 +193,7 @@ class BadRun(SwarmError):
 
 
 class IncompleteRun(SwarmError):
-    """A strict crawl may lack data."""
+    """A job lacks data. The rows that it has were delivered."""
 
 
 class InvalidArchive(SwarmError):

@@ -133,7 +133,6 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
         problems=outlinks.problems,
         progress=outlinks.progress,
     )
-    modified_at = dict(zip(outlinks.links, outlinks.modified, strict=False))
     originals: dict[str, list[str]] = {}
     for url in filter(is_canonical, outlinks.originals):
         originals.setdefault(strip_visitor_parameters(url), []).append(url)
@@ -145,7 +144,6 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
             links=links,
             nofollow=nofollow,
             steps=outlinks.steps[start : start + LINK_BATCH_SIZE],
-            modified=tuple(modified_at.get(url, 0) for url in links) if modified_at else (),
             originals=tuple(url for link in (*links, *nofollow) for url in originals.get(link, ()))
             if originals
             else (),

@@ -3,21 +3,19 @@
 from __future__ import annotations
 
 import time
-import zlib
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, Final
 
-import attrs
 import msgspec
 
 from rendezvous.crawler.quality.baselines import Baselines
 from rendezvous.ledger.crawler.crawl_reader import PreviousPageRow
-from rendezvous.ledger.crawler.frontier.queue import MODIFIED, SINCE
+from rendezvous.ledger.crawler.frontier.queue import SINCE
 from rendezvous.ledger.crawler.operations import KIND
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import Granted, PreparedTask, ReturnTokens
+from rendezvous.ledger.models.ops import Granted, PreparedTask
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.port import RootStore
 from rendezvous.store.verify import read_manifests
@@ -28,16 +26,14 @@ from swarm.crawler.extract.versions import VERSIONS
 from swarm.crawler.jobs.options import list_spec_keys
 from swarm.jobs.option_types import Affects
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules, TaskBody
+from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules
 
-#: A site's ``lastmod`` is trusted once it was right for this many pages.
-MIN_CONFIRMED_PAGES: Final = 10
-#: After that, one page in this many is still fetched.
-PROBE_INTERVAL: Final = 20
 #: The time for extracting the baseline's pages again, per batch of grants, whose leases are already running.
 MAX_EXTRACTION_S: Final = 10.0
 #: The keys of a ``spec`` that decide which rows a page yields. Only the API can set ``ok_status``.
 _EXTRACTION_KEYS: Final = (*list_spec_keys(Affects.ROWS, Affects.PAGES), "ok_status")
+#: Tasks that were stored before 0.8.0 may have this key in their ``spec``, which workers reject.
+_MODIFIED: Final = "modified"
 
 #: Brings the verdict on a job up to date.
 Review = Callable[[JobId], Awaitable[None]]
@@ -110,10 +106,7 @@ async def attach_baseline(
     ]
     stored = await store.get_many([page.result for by_url in pages.values() for page in by_url.values()])
     manifests = await read_manifests(stored, store)
-    for job, host in {(grant.task.job, grant.host) for grant in incremental}:
-        await _get_audit(job, host).collect(store=store, ledger=ledger)
 
-    unfetched: Counter[str] = Counter()
     updated = {}
     deadline = time.monotonic() + MAX_EXTRACTION_S
     for grant in incremental:
@@ -129,16 +122,10 @@ async def attach_baseline(
                 if baselines and version == VERSIONS[KIND] and previous.is_alike and time.monotonic() < deadline:
                     outcome = await baselines.read_outcome(parsed[0], page.spec)
                     previous = msgspec.structs.replace(previous, outcome=outcome)
-        dated = msgspec.structs.replace(previous, modified=task.spec.get(MODIFIED, 0))
-        if dated.is_unmodified and _get_audit(task.job, grant.host).allow_skip(task, previous):
-            previous = dated
-            unfetched[grant.host] += 1
-        spec = {name: value for name, value in task.spec.items() if name not in {SINCE, MODIFIED}}
+        spec = {name: value for name, value in task.spec.items() if name not in {SINCE, _MODIFIED}}
         earlier = None if task.spec[SINCE] in deleted else msgspec.to_builtins(previous)
         task = msgspec.structs.replace(task, spec=spec, earlier=earlier)
         updated[task.id] = msgspec.structs.replace(grant, task=task)
-    if unfetched:
-        await ledger.call(ReturnTokens(grants=unfetched))
     return tuple(updated.get(grant.task.id, grant) for grant in granted)
 
 
@@ -148,7 +135,7 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
     outcome = msgspec.structs.replace(manifest.outcomes[0], is_assumed=False)
     if outcome.change == "gone":  # the page existed but had lost its rows
         outcome = msgspec.structs.replace(outcome, records=None, record_count=0)
-    # Scripts can change a page although its response, validators and ``lastmod`` stay the same.
+    # Scripts can change a page although its response and validators stay the same.
     is_rendered = "render" in spec or "render" in page.spec
     is_asked_alike = all(page.spec.get(key) == spec.get(key) for key in (REQUEST_DIGEST_KEY, TEMPLATES))
     return PreviousPage(
@@ -156,46 +143,5 @@ def _build_earlier(page: PreviousPageRow, manifest: Manifest, is_stored: bool, s
         is_alike=all(page.spec.get(key) == spec.get(key) for key in _EXTRACTION_KEYS),
         is_asked_alike=is_asked_alike and not is_rendered,
         is_here=is_stored,
-        begun_at=page.started_at,
         is_duplicate=page.original is not None,
     )
-
-
-@attrs.define
-class _LastmodAudit:
-    """A check of one site's sitemap dates during one crawl, by fetching some pages that they call unchanged."""
-
-    probes: set[TaskId] = attrs.field(factory=set)
-    confirmed: int = 0
-    is_stale: bool = False
-
-    def allow_skip(self, task: TaskBody, earlier: PreviousPage) -> bool:
-        """Return whether a page may go unfetched. If it is needed as a probe instead, register it."""
-        # A page without rows is usually a listing, whose date often stays the same when it gains links.
-        if self.is_stale or earlier.outcome is None or earlier.outcome.record_count == 0:
-            return False
-        is_sampled = task.id in self.probes or zlib.crc32(task.id.encode()) % PROBE_INTERVAL == 0
-        if self.confirmed >= MIN_CONFIRMED_PAGES and not is_sampled:
-            return True
-        self.probes.add(task.id)
-        return False
-
-    async def collect(self, *, store: RootStore, ledger: Ledger) -> None:
-        """Evaluate the probes that have finished."""
-        if not self.probes:
-            return
-        finished = await ledger.read(partial(LedgerReader.list_finished_results, tasks=[*self.probes]))
-        manifests = await read_manifests(await store.get_many([cid for cid in finished.values() if cid]), store)
-        for task in self.probes & finished.keys():
-            self.probes.remove(task)
-            parsed = manifests.get(finished[task] or "")
-            if parsed is not None and parsed[0].change == "unchanged":
-                self.confirmed += 1
-            else:  # a failure counts too: an expired login must not hide behind pages that were not fetched
-                self.is_stale = True
-
-
-@lru_cache(maxsize=4_096)
-def _get_audit(job: JobId, host: str) -> _LastmodAudit:
-    """Return a site's audit. Losing it to eviction or a restart only causes another sample to be fetched."""
-    return _LastmodAudit()

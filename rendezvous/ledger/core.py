@@ -125,7 +125,6 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     SaveRobots: save_robots,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,
-    ops.ReturnTokens: lambda tx, op: tx.hosts.return_tokens(op.grants),
     ops.HoldHost: lambda tx, op: tx.hosts.hold(op.host, for_s=op.for_s, why=op.why),
     space.PauseForSpace: space.pause_for_space,
     admin_ops.Pause: admin.pause,

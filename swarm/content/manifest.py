@@ -127,7 +127,7 @@ class UrlOutcome(Response, frozen=True):
     reason: ReasonText | None = None
     detail: DetailText = ""
     took_s: Seconds = 0.0
-    #: The page was not fetched. It is assumed to be unchanged because of its ``lastmod`` in a sitemap.
+    #: Only in results stored before 0.8.0: the page was not fetched, because of its ``lastmod`` in a sitemap.
     is_assumed: bool = False
     #: The complete response head, encrypted for the requester, if ``answers`` omits part of it (``exchange`` tasks).
     sealed_head: bytes = b""

@@ -7,7 +7,7 @@ from typing import Annotated, Final
 from msgspec import Meta, field
 
 from swarm.content.steps import Progress, Step
-from swarm.wire import Count, Response, Url
+from swarm.wire import Response, Url
 
 #: The sitemap protocol's limit.
 MAX_LINKS: Final = 50_000
@@ -46,8 +46,8 @@ class Outlinks(Response, frozen=True, kw_only=True):
 
     #: Links without ``nofollow``, stripped of session and tracking parameters.
     links: _Urls = ()
-    #: A sitemap's ``lastmod`` for each link, Unix seconds; 0 if it has none.
-    modified: Annotated[tuple[Count, ...], Meta(max_length=MAX_LINKS)] = ()
+    #: The response is a start page, and ``links`` includes those of the site's default sitemap.
+    includes_sitemap: bool = False
     #: Followed regardless of scope, and not counted as pages.
     sitemaps: _Urls = ()
     #: The final URL, then content digests. Pages that share a name are duplicates. Sitemaps and feeds have none.

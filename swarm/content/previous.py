@@ -25,23 +25,14 @@ class PreviousPage(Response, frozen=True, kw_only=True):
         is_alike: The same fields were extracted, so rows can be compared and reused.
         is_asked_alike: The same headers and cookies were sent. Otherwise, the old validators do not apply.
         is_here: All stored content is still available.
-        modified: The page's ``lastmod`` in the sitemap as a Unix timestamp, or 0.
-        begun_at: The start time of the previous crawl.
-        is_duplicate: That crawl had the page's rows under another URL, so they are not gone with this one.
+        is_duplicate: The previous crawl had the page's rows under another URL, so they are not gone with this one.
     """
 
     outcome: UrlOutcome | None = None
     is_alike: bool = True
     is_asked_alike: bool = True
     is_here: bool = True
-    modified: int = 0
-    begun_at: float = 0.0
     is_duplicate: bool = False
-
-    @property
-    def is_unmodified(self) -> bool:
-        """True if the sitemap shows no change. It is trusted only if a conditional request is impossible."""
-        return self._is_reusable and not self.conditions and 0 < self.modified < self.begun_at
 
     @property
     def conditions(self) -> dict[str, dict[str, str]]:

@@ -13,10 +13,12 @@ from typing import Final
 
 from swarm.content.login import is_login_url
 from swarm.content.losses import LossCode, LossLog
+from swarm.crawler.executors.each_url import check_status
 from swarm.crawler.executors.login import describe_login_prompt
 from swarm.crawler.extract.login_page import Mark, PageMarks, read_marks
 from swarm.crawler.parsing.parser import Parser
-from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.model import is_retryable
+from swarm.web.capture import Capture, TaskFailed
 from swarm.web.own_request import is_same_site
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import LoginEvidence
@@ -28,6 +30,7 @@ _MAX_INTERVAL: Final = 50
 #: Further layouts are counted as one, so that a site whose pages all differ is not requested twice as often.
 _MAX_KINDS: Final = 32
 _REFUSALS: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+_SHOWN: Final = range(HTTPStatus.OK, HTTPStatus.BAD_REQUEST)
 
 
 class LoginWatch:
@@ -88,15 +91,16 @@ class LoginWatch:
             page = await fetch(evidence.url)
             if page.status in (*_REFUSALS, HTTPStatus.NOT_FOUND) or describe_login_prompt(page, request):
                 return False
-            if page.status < HTTPStatus.BAD_REQUEST:
-                is_valid = (await self._read_marks(page, evidence)).has_evidence
-                if is_valid:
-                    self._unchecked = 0
-                return is_valid
-        except (TaskFailed, TaskDeferred):
-            pass  # reported below, like an error status
-        losses.add(LossCode.UNCHECKED_SESSION)
-        return True
+            check_status(page, _SHOWN)
+            is_valid = (await self._read_marks(page, evidence)).has_evidence
+        except TaskFailed as exc:
+            if is_retryable(exc.reason):  # the task's next attempt repeats the check
+                raise
+            losses.add(LossCode.UNCHECKED_SESSION)
+            return True
+        if is_valid:
+            self._unchecked = 0
+        return is_valid
 
     async def _read_marks(self, page: Capture, evidence: LoginEvidence) -> PageMarks:
         if page.status in _REFUSALS:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 import shlex
 import sqlite3
 from collections import Counter
@@ -237,20 +236,27 @@ def test_a_url_list_with_an_expired_login_keeps_the_file(swarm: Swarm, shop: Sho
     assert Path("shop.csv").read_text() == "title\nSencha\n"
 
 
-def test_lastmod_is_trusted_only_after_a_sample_confirms_it(swarm: Swarm, shop: Shop) -> None:
+def test_changed_pages_are_found_although_their_lastmod_is_the_same(swarm: Swarm, shop: Shop) -> None:
     command = ("crawl", shop.url, *PRICE, *SINCE)
     shop.fill(60)
     shop.add_sitemap()
     swarm(*command)
 
+    changed = shop.items[-3:]
+    shop.pages.update({path: html(f"<h1>Item {path}</h1><p class=price>6</p>") for path in changed})
     result = swarm(*command)
-    assert count_changes(result) == {"unchanged": 60}
-    assert re.search(r"\d+ pages not fetched: .* lastmod", result.err)
 
-    shop.fill(60, item="<p class=price>6</p>")
-    result = swarm(*command)
-    assert count_changes(result) == {"changed": 60}
-    assert "lastmod" not in result.err
+    assert count_changes(result) == {"unchanged": 57, "changed": 3}
+    assert {row["_url"] for row in result.rows if row["price"] == "6"} == {shop.url + path for path in changed}
+
+
+def test_a_listed_url_that_redirects_to_a_login_form_fails(swarm: Swarm, shop: Shop) -> None:
+    shop.pages["/p/1"] = redirect("/login?next=/")
+    result = swarm("submit", f"{shop.url}/p/0", f"{shop.url}/p/1", *TITLE, "-o", "list.jsonl")
+
+    assert result.code == 4
+    assert "1 page failed: login_required" in result.err
+    assert [row["title"] for row in swarm("results").rows] == ["Item /p/0"]
 
 
 def test_a_renamed_page_is_gone_at_its_old_url(swarm: Swarm, shop: Shop) -> None:

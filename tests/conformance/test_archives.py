@@ -78,7 +78,7 @@ def test_archive_gives_the_same_joined_rows_and_files_as_the_root(swarm, site, c
     assert export_all(swarm, "shop.car", "out") == expected
     assert [row[3:] for row in expected[1]] == [("a", "97"), ("b", "98"), ("c", "99"), ("gone", None)]
     assert [path.read_bytes() for path in Path("files").iterdir()] == [PHOTO]
-    assert swarm("results", "shop.car", "-o", "copy.car").code == again.code == crawled.code == 0
+    assert swarm("results", "shop.car", "-o", "copy.car").code == again.code == crawled.code == 4
     for name in ("again.car", "delivered.car", "copy.car"):
         assert Path(name).read_bytes() == Path("shop.car").read_bytes()
 

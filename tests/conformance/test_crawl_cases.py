@@ -64,7 +64,7 @@ class Run:
 
     @property
     def passes_strict(self):
-        return not exit_code(self.report, "crawl", strict=True)
+        return not exit_code(self.report, strict=True)
 
     def why(self, path):
         return self.client.address(self.served.origin + path).message

@@ -90,11 +90,18 @@ class Club(Mapping):
     login_cookies: dict = attrs.field(factory=dict)
     #: The size of the cookie that each product sets.
     tracker_bytes: int = 0
+    #: What ends that cookie's name on each product, instead of the product's number.
+    tracker_names: str = ""
     #: The session works only for the program that logged in.
     is_bound_to_root: bool = False
     #: The login leads to a page for members, and the products are the same for guests.
     has_orders: bool = False
+    #: The page for members has a link to log out.
+    has_logout_link: bool = False
+    #: Once this product has been served, the site returns 503.
+    busy_after: int | None = None
     passwords: int = 0
+    _is_busy: bool = False
     _session: str = "none"
 
     def __getitem__(self, target):
@@ -114,6 +121,7 @@ class Club(Mapping):
         if request.target == "/orders" and self.has_orders:
             is_member = f"sid={self._session}" in request.headers.get("cookie", "")
             links = "".join(f"<a href=/p/{number}>Tea</a>" for number in range(5))
+            links += "<a href=/logout>Log out</a>" if self.has_logout_link else ""
             return html(f"<h1>Orders</h1>{links}") if is_member else redirect(self.language.login)
         if match := re.fullmatch(r"/p/(\d+)", request.target):
             if self.is_bound_to_root and "root" not in request.headers["user-agent"]:
@@ -133,6 +141,9 @@ class Club(Mapping):
         )
 
     def _show_product(self, number, cookies):
+        if self._is_busy:
+            return html("", 503)
+        self._is_busy = number == self.busy_after
         if number == self.expires_at and self._session == "s1":
             self._session = "none"
         needed = {"sid": self._session, **self.login_cookies}
@@ -146,7 +157,8 @@ class Club(Mapping):
         price = MEMBER_PRICE if is_member and not self.has_orders else GUEST_PRICE
         link = f"<a class=next href=/p/{number + 1}></a>" if number + 1 < self.size else ""
         page = html(f"<nav>{header}</nav><main><i>{notice}</i><h1>Tea {number}</h1><p class=price>{price}</p>{link}")
-        return with_cookies(page, {f"seen{number}": "x" * self.tracker_bytes} if self.tracker_bytes else {})
+        suffix = self.tracker_names[number] if self.tracker_names else number
+        return with_cookies(page, {f"seen{suffix}": "x" * self.tracker_bytes} if self.tracker_bytes else {})
 
 
 def with_cookies(response, cookies):
@@ -156,7 +168,7 @@ def with_cookies(response, cookies):
 
 class Outcome(NamedTuple):
     prices: list
-    #: The counts of the findings other than notes.
+    #: The counts of the gaps.
     alarms: dict
     requests: int
 
@@ -190,7 +202,7 @@ class Swarm:
                     builder.add(result := await self._run_task(grant, fetcher, watch))
                     prices += [row["price"] for row in result.records if row["price"]]
         builder.job = self.world.reader.job(job)
-        alarms = {finding.code: finding.count for finding in builder.build().select("doubt", "gap", "bad")}
+        alarms = {finding.code: finding.count for finding in builder.build().gaps}
         return Outcome(prices, alarms, len(site.requests))
 
     async def _run_task(self, grant, fetcher, watch):
@@ -271,6 +283,12 @@ async def test_guests_pages_in_a_valid_session_are_reported(swarm):
     assert club.passwords == 1
 
 
+async def test_page_is_not_accepted_while_the_session_cannot_be_checked(swarm):
+    outcome = await swarm.run(Club(size=3, cached=(2,), busy_after=2))
+    assert outcome.prices == [MEMBER_PRICE] * 2
+    assert outcome.alarms == {"http_5xx": 1, "unfinished": 1}  # it is retried
+
+
 async def test_session_that_workers_cannot_use_is_a_gap_and_is_not_requested_for_every_page(swarm):
     club = Club(size=8, is_bound_to_root=True)
     outcome = await swarm.run(club)
@@ -288,6 +306,11 @@ async def test_workers_send_the_user_agent_that_logged_in(swarm):
 async def test_root_cannot_make_workers_pose_as_a_browser(swarm):
     outcome = await attrs.evolve(swarm, agent="Mozilla/5.0 (root)").run(Club(is_bound_to_root=True))
     assert outcome.alarms == {"session_lost": 5}
+
+
+async def test_login_is_verified_by_the_page_that_it_leads_to(swarm):
+    club = Club(header="prices", has_orders=True, has_logout_link=True, expires_at=2)
+    assert ((await swarm.run(club)).alarms, club.passwords) == ({}, 2)
 
 
 async def test_unverified_login_is_not_repeated_for_a_closed_page(swarm, monkeypatch):
@@ -320,6 +343,9 @@ async def test_cookies_of_a_login_are_never_evicted(swarm):
     assert (outcome.prices, outcome.alarms) == ([MEMBER_PRICE] * 5, {})
 
     outcome = await swarm.run(Club(login_cookies=chunks, size=10, tracker_bytes=100))
+    assert (outcome.prices, outcome.alarms) == ([MEMBER_PRICE] * 10, {})
+
+    outcome = await swarm.run(Club(login_cookies=chunks, size=10, tracker_bytes=100, tracker_names="klmnopqrst"))
     assert (outcome.prices, outcome.alarms) == ([MEMBER_PRICE] * 10, {"dropped_cookies": 1})
 
 

@@ -2,6 +2,7 @@
 
 import gzip
 import random
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,6 +11,7 @@ from harness.scene import Scene
 from harness.sites import head, open_site, redirect, reply
 from swarm import crawl
 from swarm.client import Client
+from swarm.errors import IncompleteRun
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("row-links")]
 
@@ -35,7 +37,10 @@ def read_rows(root, tmp_path, monkeypatch):
         with open_site(pages) as site, Client(root.url, root.operator_key) as client:
             fields = {"name": "b::text", "link": "a::attr(data-link)"}
             rows = crawl(f"{site.url}/shop/list", each="li", client=client, options=options, **fields)
-            return {row["name"]: row for row in rows}
+            delivered = []
+            with suppress(IncompleteRun):  # the tests check each row's _error
+                delivered.extend(rows)
+            return {row["name"]: row for row in delivered}
 
     return read
 

@@ -4,13 +4,14 @@ import json
 import sqlite3
 import threading
 from collections import Counter
-from contextlib import closing, suppress
+from contextlib import closing
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qsl
 
 import pytest
 
+from harness.crawls import read_incomplete
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from swarm import crawl
@@ -19,7 +20,7 @@ from swarm.cli.commands import cli
 from swarm.cli.crawling.export_process import export
 from swarm.client import Client
 from swarm.crawler.jobs.crawls import submission_of
-from swarm.errors import BadRun
+from swarm.errors import BadRun, IncompleteRun
 from swarm.outputs import save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.wire import CrawlRules, RequestOptions
@@ -145,7 +146,8 @@ def test_next_link_is_the_only_link_followed_and_no_guard_ends_the_chain(client,
 def test_loop_back_to_a_copy_of_the_first_page_is_reported_and_adds_no_rows(client, site):
     first = listing("a", next_link="/2")
     site.pages |= {"/": first, "/1": first, "/2": listing("b", next_link="/1")}
-    assert [row["name"] for row in crawl(site.url, client=client, options={"next": ".next"}, **LIST)] == ["a", "b"]
+    rows = crawl(site.url, client=client, options={"next": ".next"}, **LIST)
+    assert [row["name"] for row in read_incomplete(rows)] == ["a", "b"]
     assert last_job(client).crawl.left_out == {"page_loop": 1}
 
 
@@ -210,10 +212,11 @@ def test_failed_page_that_was_announced_makes_the_run_bad(client, site, params, 
 
 
 @pytest.mark.parametrize("params", ["wrong=+1", "wrong=json:next_cursor"])
-def test_parameter_that_the_site_ignores_is_a_warning(client, site, caplog, params):
+def test_parameter_that_the_site_ignores_is_a_gap(client, site, params):
     site.pages["/"] = items(0) | {"next_cursor": "c2"}
-    assert numbers(client, site.url, params) == [0, 1, 2]
-    assert "the site returned an earlier page" in caplog.text
+    rows = crawl(site.url, client=client, options={"next-param": params}, **API)
+    assert [row["n"] for row in read_incomplete(rows)] == [0, 1, 2]
+    assert "the site returned an earlier page" in str(rows.verdict)
 
 
 @pytest.mark.parametrize(
@@ -240,7 +243,7 @@ def test_error_beside_data_is_reported_once_with_its_message(client, site, optio
     errors = [{"message": "stock service unreachable", "path": ["results", 1]}]
     site.pages["/"] = {"data": {"results": [{"n": 0}, None, {"n": 2}], "next": None}, "errors": errors}
     rows = crawl(site.url, client=client, each="json:data.results", n="json:n", options=options)
-    assert [row["n"] for row in rows if row["n"] is not None] == [0, 2]
+    assert [row["n"] for row in read_incomplete(rows) if row["n"] is not None] == [0, 2]
     assert [gap.reason for gap in rows.verdict.gaps] == ["partial_page"]
     assert "stock service unreachable" in str(rows.verdict)
 
@@ -259,7 +262,7 @@ def test_unique_key_that_lacks_its_detail_field_removes_no_row(client, site):
     site.pages["/"] = "<li><b>tea</b><a href=/green>x</a></li><li><b>tea</b><a href=/black>x</a></li>"
     options = {"detail": "a", "detail-extract": "sku=i::text", "unique": ["name", "sku"]}
     rows = crawl(site.url, client=client, options=options | {"scope": "page"}, **LIST)
-    assert [row["_detail_url"] for row in rows] == [f"{site.url}/green", f"{site.url}/black"]
+    assert [row["_detail_url"] for row in read_incomplete(rows)] == [f"{site.url}/green", f"{site.url}/black"]
 
 
 @pytest.mark.parametrize("unique", [(), ("--unique", "name")])
@@ -307,7 +310,7 @@ def test_recheck_of_a_detail_page_sends_neither_the_body_nor_the_headers_to_anot
     other_site.pages["/p"] = detail
     options = {"next-param": "page=+1", "detail": "json:n", "detail-extract": "sku=i::text"}
     request = {"method": "POST", "body": b"page=1", "headers": {"X-Token": "secret"}}
-    with pytest.warns(UserWarning, match="sku"), suppress(BadRun):
+    with pytest.raises((IncompleteRun, BadRun)):
         list(crawl(site.url, client=client, options=options, request=request, **API))
     assert ({method for method, _ in other_site.requests}, other_site.tokens) == ({"GET"}, set())
     assert other_site.requests.total() > 81  # with robots.txt
@@ -371,10 +374,11 @@ def test_rows_get_their_details_and_files_or_a_reason_in_every_command(swarm, cl
 def test_ordinary_crawl_fetches_a_detail_page_once_and_a_retry_completes_the_table(client, site):
     site.pages |= {"/": listing("a", "b"), "/tags": listing("c"), "/p/a": "<i>1</i>", "/p/c": "<i>3</i>"}
     rows = crawl(site.url, client=client, options={"detail": "a", "detail-extract": "sku=i::text"}, **LIST)
-    assert [row["sku"] for row in rows] == ["1", None, "3"]
+    assert [row["sku"] for row in read_incomplete(rows)] == ["1", None, "3"]
     assert site.requests["GET", "/p/a"] == 1
     job = last_job(client).id
-    save(client, job, "rows.sqlite")
+    with pytest.raises(IncompleteRun):
+        save(client, job, "rows.sqlite")
     site.pages["/p/b"] = "<i>2</i>"
     client.retry_job(job)
     save(client, job, "rows.sqlite")

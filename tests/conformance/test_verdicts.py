@@ -3,7 +3,7 @@
 import json
 import sqlite3
 import sys
-from contextlib import closing
+from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import NamedTuple
 
@@ -12,6 +12,7 @@ import httpx
 import pytest
 from markupsafe import escape
 
+from harness.crawls import read_incomplete
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Scene, until
@@ -22,7 +23,7 @@ from swarm.errors import IncompleteRun
 from swarm.mcp.connection import Connection
 from swarm.mcp.policy import JOB_PREFIX, Policy
 from swarm.mcp.tools import Tools
-from swarm.outputs import read_verdict
+from swarm.outputs import read_verdict, save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
 from swarm.web.guard import Guard
 from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
@@ -45,6 +46,11 @@ class Teas(scrapy.Spider):
     def parse(self, response):
         yield {{"t": response.css("h1::text").get()}}
 """
+START = """
+    async def start(self):
+        for url in self.start_urls:
+            yield scrapy.Request(url, errback={errback})
+"""
 
 
 class Scenario(NamedTuple):
@@ -58,9 +64,9 @@ class Scenario(NamedTuple):
     remedies: tuple = ("", "", "")
     verdict: str = "Complete."
     rows: int = 7
+    #: The exit codes of a crawl with ``--strict``, and of a list of the same URLs.
     strict_code: int = 0
     submit_code: int = 0
-    spider_code: int = 0
 
     @property
     def severity(self):
@@ -69,6 +75,10 @@ class Scenario(NamedTuple):
     @property
     def is_complete(self):
         return self.severity != "gap"
+
+    @property
+    def code(self):
+        return 0 if self.is_complete else 4
 
     @property
     def extract(self):
@@ -119,7 +129,6 @@ SCENARIOS = {
         finding=("robots", "note", 1),
         message="1 page disallowed by robots.txt",
         submit_code=4,
-        spider_code=4,
     ),
     "page limit": Scenario(
         options={"max-pages": 3},
@@ -152,12 +161,11 @@ def browser(root):
 def test_every_interface_gives_the_same_report(case, *, swarm, client, root, site, browser):
     site.pages |= SITE | case.pages
     options = [word for name, value in case.options.items() for word in (f"--{name}", str(value))]
-    options += ["--strict", "--name", f"{JOB_PREFIX}teas", "--save", "teas.toml"]
+    options += ["--name", f"{JOB_PREFIX}teas", "--save", "teas.toml"]
     result = swarm("crawl", site.url, *case.extract, *options)
     job = next(client.jobs()).id
 
-    assert (result.code, len(result.out.splitlines())) == (case.strict_code, case.rows)
-    assert ("error: --strict does not accept broken links" in result.err) == (case.is_complete and result.code == 4)
+    assert (result.code, len(result.out.splitlines())) == (case.code, case.rows)
     check_printed(case, result)
     check_commands(case, swarm, job)
     check_outputs(case, swarm, job)
@@ -184,8 +192,9 @@ def check_printed(case, result, *, is_quiet=False):
 def check_commands(case, swarm, job):
     for command in (["watch", job], ["results", job], ["parse", job, *case.extract]):
         result = swarm(*command)
-        assert result.code == 0, command
+        assert result.code == case.code, command
         check_printed(case, result, is_quiet=command[0] != "watch")
+    assert swarm("watch", job, "--json").code == case.code
     assert case.verdict in swarm("show", job).err.splitlines()
 
 
@@ -211,13 +220,16 @@ def check_json(case, swarm, root, job):
 
 
 def check_python(case, client, site, job):
-    rows = crawl(site.url, client=client, extract=case.fields, options=case.options | {"strict": True})
-    assert rows.verdict is None
-    if case.strict_code:
-        with pytest.raises(IncompleteRun, match=case.message):
-            list(rows)
-    else:
-        assert len(list(rows)) == case.rows
+    for strict, code in ((False, case.code), (True, case.strict_code)):
+        rows = crawl(site.url, client=client, extract=case.fields, options=case.options | {"strict": strict})
+        assert rows.verdict is None
+        delivered = []
+        with pytest.raises(IncompleteRun, match=case.message) if code else nullcontext():
+            delivered.extend(rows)
+        assert len(delivered) == case.rows
+    with pytest.raises(IncompleteRun, match=case.message) if case.code else nullcontext():
+        save(client, job, "saved.jsonl")
+    assert len(Path("saved.jsonl").read_text().splitlines()) == case.rows
     for verdict in (rows.verdict, read_verdict(client, job)):
         groups = {"gap": verdict.gaps, "doubt": verdict.doubts, "note": verdict.dead_links}
         findings = [(gap.reason, severity) for severity, gaps in groups.items() for gap in gaps]
@@ -264,19 +276,20 @@ def check_dashboard(case, browser, job):
 
 
 def check_job_file(case, swarm):
-    result = swarm("run", "teas.toml")
+    result = swarm("run", "teas.toml", "--strict")
 
     assert (result.code, len(result.out.splitlines())) == (case.strict_code, case.rows)
+    assert ("error: --strict does not accept broken links" in result.err) == (case.is_complete and result.code == 4)
     check_printed(case, result)
 
 
 def check_spider(case, swarm, site):
-    """A spider receives every response, whatever its status, so only a request without one is a gap."""
     Path("teas.py").write_text(SPIDER.format(urls=[site.url + path for path in SITE | case.pages]))
-    result = swarm("runspider", "teas.py", "-O", "teas.jsonl", "--strict", "--python", sys.executable)
+    command = ("runspider", "teas.py", "-O", "teas.jsonl", "--python", sys.executable)
 
-    assert (result.code, len(Path("teas.jsonl").read_text().splitlines())) == (case.spider_code, case.rows)
-    assert json.loads(swarm("show", "--json").out)["verdict"] == ("incomplete" if case.spider_code else "complete")
+    assert (swarm(*command).code, len(Path("teas.jsonl").read_text().splitlines())) == (case.code, case.rows)
+    if case.strict_code != case.code:
+        assert swarm(*command, "--strict").code == case.strict_code
 
 
 def check_list(case, swarm, site):
@@ -332,6 +345,24 @@ def fill(site, *names, links=("/tree/a", "/tree/b")):
     site.pages |= {"/tree/a": "<li><b>Ash</b>", "/tree/b": "<li><b>Beech</b>"}
 
 
+@pytest.mark.parametrize(
+    ("paths", "errback", "code", "message"),
+    [
+        (["/1", "/forbidden"], "lambda failure: None", 0, ""),
+        (["/typo"], "None", 4, "1 response had HTTP status 404"),
+        (["/1", "/untitled"], "None", 4, "/untitled: IndexError"),
+    ],
+)
+def test_a_spider_is_incomplete_unless_it_handles_its_errors(swarm, site, *, paths, errback, code, message):
+    site.pages |= SITE | {"/forbidden": 403, "/untitled": "<p>Tea</p>"}
+    spider = SPIDER.format(urls=[site.url + path for path in paths]).replace(".get()", ".getall()[0]")
+    Path("teas.py").write_text(spider + START.format(errback=errback))
+    result = swarm("runspider", "teas.py", "-O", "teas.jsonl", "--python", sys.executable)
+
+    assert result.code == code
+    assert message in result.err
+
+
 def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site):
     fill(site, "Oak")
     crawls = [
@@ -339,7 +370,7 @@ def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site
         crawl(site.url, client=client, name=".typo::text"),
     ]
 
-    assert [len(list(rows)) for rows in crawls] == [3, 0]
+    assert [len(read_incomplete(rows)) for rows in crawls] == [3, 0]
     assert [[gap.reason for gap in rows.verdict.gaps] for rows in crawls] == [["http_4xx"], ["no_rows"]]
 
 
@@ -356,7 +387,7 @@ def test_a_list_with_an_unpressed_button_is_incomplete(client, site, control, ga
     site.pages["/"] += control
     rows = crawl(site.url, client=client, **PYTHON)
 
-    assert len(list(rows)) == 5
+    assert len(read_incomplete(rows) if gaps else list(rows)) == 5
     assert [gap.reason for gap in rows.verdict.gaps] == gaps
 
 
@@ -413,8 +444,8 @@ def test_other_runs_replace_an_output(swarm, site):
     assert run("Oak", "Elm") == (0, {"Oak", "Elm"}), "a complete run may have fewer rows"
     status = 403
     assert run("Oak") == (6, {"Oak", "Elm"})
-    assert run("Oak", "Fir") == (0, {"Oak", "Fir"}), "an incomplete run has as many rows"
-    assert run("Oak") == (0, {"Oak"}), "the output has the same gap"
+    assert run("Oak", "Fir") == (4, {"Oak", "Fir"}), "an incomplete run has as many rows"
+    assert run("Oak") == (4, {"Oak"}), "the output has the same gap"
 
 
 def test_one_forbidden_page_does_not_let_more_of_them_shrink_an_output(swarm, client, root, site):
@@ -426,9 +457,9 @@ def test_one_forbidden_page_does_not_let_more_of_them_shrink_an_output(swarm, cl
         delivery = export(ExportRequest(**request, output=output, force=False, is_truncated=False))
         return code, delivery.state, [Path(name).read_text().count("Tea") for name in ("a.csv", "run.csv")]
 
-    assert run("/3") == (0, "incomplete", [6, 6])
+    assert run("/3") == (4, "incomplete", [6, 6])
     assert run("/3", "/4") == (6, "withheld", [6, 6])
-    assert run("/3") == (0, "incomplete", [6, 6])
+    assert run("/3") == (4, "incomplete", [6, 6])
 
 
 def test_only_lost_siblings_protect_an_output(swarm, site):
@@ -448,7 +479,7 @@ def test_a_page_that_needs_authentication_is_not_a_dead_link(client, site):
     site.pages |= {"/t/1": 404, "/t/2": 401, "/t/3": "<li><b>Ash</b>"}
     rows = crawl(site.url, client=client, **PYTHON)
 
-    assert [row["name"] for row in rows] == ["Oak", "Ash"]
+    assert [row["name"] for row in read_incomplete(rows)] == ["Oak", "Ash"]
     assert [gap.example for gap in rows.verdict.gaps] == [f"{site.url}/t/2: returned HTTP 401"]
     assert [gap.example for gap in rows.verdict.dead_links] == [f"{site.url}/t/1: returned HTTP 404"]
 

@@ -4,7 +4,7 @@ import attrs
 import pytest
 
 from scripts.checks.site_suite.crawlers import parse_suggested_options
-from scripts.checks.site_suite.scoring import BROKEN_LINKS, Crawl, find_missed_targets, score_crawl
+from scripts.checks.site_suite.scoring import Crawl, find_missed_targets, score_crawl
 from scripts.checks.site_suite.values import Job, Passage, Row, score_job
 
 ITEMS = [f"Item {number}" for number in range(98)]
@@ -59,7 +59,6 @@ def test_every_cell_of_a_missing_repeated_or_unknown_row_is_wrong() -> None:
     [
         (ROWS, False, "Complete.", 0, []),
         ([{"name": "Item 0"}, *ROWS[1:]], False, "Complete.", 0, []),
-        (ROWS, False, f"Complete.\nerror: {BROKEN_LINKS}", 4, []),
         (ROWS, False, "Complete.", 4, ["verdict"]),
         (ROWS, False, "", 0, ["verdict"]),
         (ROWS, False, "warning: pages may need JavaScript\nComplete, unless it applies.", 0, ["needless warning"]),

@@ -172,7 +172,7 @@ def test_an_interrupted_command_writes_each_result_once(
     code = run(cli, command.build_arguments(output, database), program="swarm")
 
     summary = capsys.readouterr().err
-    assert code == 0, summary
+    assert code == (4 if command.name == "schema" else 0), summary
     assert list_jobs(root) == jobs
     if ".wa" in output:
         check_web_archive(command, output)

@@ -24,7 +24,7 @@ KEYS = [*ROWS, *RENDERING, *OTHERS, "ok_status", "step", REQUEST_DIGEST_KEY]
 
 
 def test_incremental_crawls_compare_the_released_keys():
-    baseline = PreviousPageRow(result="", spec={}, started_at=0.0)
+    baseline = PreviousPageRow(result="", spec={})
     manifest = Manifest(task="", worker="", kind="crawl-page", outcomes=(UrlOutcome(url=URL),))
 
     compared = [key for key in KEYS if not _build_earlier(baseline, manifest, True, {key: "a"}).is_alike]

@@ -12,7 +12,7 @@ from rendezvous.crawler.links import check_start, follow_all
 from rendezvous.crawler.since import attach_baseline, resolve_baseline
 from rendezvous.ledger.crawler import operations as crawl
 from rendezvous.ledger.crawler.frontier.deduplication import key_of
-from rendezvous.ledger.crawler.frontier.queue import MODIFIED, SINCE
+from rendezvous.ledger.crawler.frontier.queue import SINCE
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
@@ -44,8 +44,8 @@ class PageFamily:
             )
         if task.kind != crawl.KIND:
             return StoredForm(urls, hosts[0], task.spec)
-        # With these internal keys, a requester could use someone else's crawl as a baseline.
-        spec = {name: value for name, value in task.spec.items() if name not in (SINCE, MODIFIED)}
+        # With this internal key, a requester could use someone else's crawl as a baseline.
+        spec = {name: value for name, value in task.spec.items() if name != SINCE}
         if len(urls) > 1:
             return StoredForm(urls, hosts[0], spec)
         return StoredForm(urls, hosts[0], spec, dedupe_key=key_of(job, urls[0]))  # as for discovered links

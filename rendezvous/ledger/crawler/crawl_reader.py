@@ -30,13 +30,11 @@ class PreviousPageRow:
     Args:
         result: the CID of its manifest.
         spec: its task's spec.
-        started_at: the ledger time at which that crawl started.
         original: the task that had the page's rows, if the page was a duplicate.
     """
 
     result: Cid
     spec: Mapping[str, Any]
-    started_at: float
     original: TaskId | None = None
 
 
@@ -123,10 +121,9 @@ class CrawlReader(RepairReader):
         from rendezvous.ledger.crawler.frontier.deduplication import key_of
         from rendezvous.policy.crawler.repairs import apply_repairs
 
-        row = self._database.row("SELECT owner, created_at FROM jobs WHERE id = :job", job=job)
+        row = self._database.row("SELECT owner FROM jobs WHERE id = :job", job=job)
         if row is None:
             return {}
-        started_at = row.created_at
         digests = {dedupe_digest(row.owner, key_of(job, url)): url for url in urls}
         sql = """
             SELECT digest, result, reason, detail, body FROM dedupes
@@ -148,7 +145,6 @@ class CrawlReader(RepairReader):
             digests[digest]: PreviousPageRow(
                 result=repaired.get(row.result, row.result),
                 spec=apply_repairs(orjson.loads(row.body).get("spec", {}), repairs),
-                started_at=started_at,
                 original=read_original_task(row.detail or "") if row.reason == DUPLICATE else None,
             )
             for digest, row in by_digest.items()

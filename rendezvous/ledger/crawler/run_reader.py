@@ -18,7 +18,7 @@ from rendezvous.ledger.crawler.field_stats import MAX_RUNS, FieldReader
 from rendezvous.ledger.crawler.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
 from swarm.content.steps import is_paginated
-from swarm.model import Cid, JobId, TaskId
+from swarm.model import Cid, JobId
 from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
 
 if TYPE_CHECKING:
@@ -183,14 +183,6 @@ class RunReader(CrawlReader, FieldReader):
             ORDER BY seq LIMIT :limit
         """
         return {row.seq: _read_task(row)[0] for row in self._database.rows(sql, job=job, after=after, limit=limit)}
-
-    def list_finished_results(self, tasks: Iterable[TaskId]) -> dict[TaskId, Cid | None]:
-        """Return the result, if any, of each of these tasks that has completed or failed."""
-        sql = """
-            SELECT id, result FROM tasks
-            WHERE id IN (SELECT value FROM json_each(:tasks)) AND status IN ('completed', 'failed')
-        """
-        return dict(self._database.rows(sql, tasks=list(tasks)))
 
     def find_failed_page(self, job: int) -> FinishedTask | None:
         """Return the first page of an explicit pagination that failed, so that the pages after it were not fetched."""

@@ -7,7 +7,6 @@ group in one transaction. An ``Operation[T]`` returns a ``T``. Expected rejectio
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 import msgspec
@@ -129,8 +128,6 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     task: TaskId
     fence: int
     links: tuple[str, ...] = ()
-    #: Each link's last modification time in Unix seconds, if the page is a sitemap.
-    modified: tuple[int, ...] = ()
     sitemaps: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
     text: str = ""
@@ -495,12 +492,6 @@ class HoldHost(Operation[None], frozen=True, kw_only=True):
     host: str
     for_s: float
     why: str
-
-
-class ReturnTokens(Operation[None], frozen=True, kw_only=True):
-    """Return rate limit tokens for grants that made no request. ``grants`` has the count per host."""
-
-    grants: Mapping[str, int]
 
 
 class SetHostPace(Operation[None], frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ _NAMES: Final = """
     active_warnings crawl_before crawl_settings done_after done_pages explain_url field_runs fields
     fields_before find_baseline find_failed_page find_field_baseline find_finished_job find_holders find_intact_run
     find_job_number find_last_repairable_run last_checked_event last_done last_job_number
-    list_completed_tasks list_finished_results list_finished_runs list_repairs list_running_jobs pages_before
+    list_completed_tasks list_finished_runs list_repairs list_running_jobs pages_before
     read_bodies sample_tasks select_list_pages tasks_by_number
 """
 

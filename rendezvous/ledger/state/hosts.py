@@ -298,21 +298,6 @@ class Hosts:
         until = self._tx.now + for_s if for_s > 0 else None
         self.write({state.n: attrs.evolve(state.bucket, held_until=until, held_why=why)})
 
-    def return_tokens(self, grants: Mapping[str, int]) -> None:
-        """Refund the given number of tokens to each host, and their sum to the swarm's bucket."""
-        now, swarm = self._tx.now, self.swarm()
-        self.numbers(grants)
-        refunds = {self.named(host): count for host, count in grants.items()}
-        if swarm is not None:
-            refunds[swarm] = sum(count for host, count in grants.items() if host != NO_HOST)
-        self.write(
-            {
-                state.n: take_tokens(state.bucket, taken=-count, now=now)
-                for state, count in refunds.items()
-                if not state.bucket.unlimited
-            }
-        )
-
     def charge(self, number: int, requests: int) -> None:
         """Take tokens for requests that had no grant, from a host's bucket and from the swarm's.
 

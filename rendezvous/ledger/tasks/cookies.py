@@ -8,6 +8,7 @@ use different logins.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterable
 from typing import Final
 
@@ -36,6 +37,7 @@ MAX_BYTES: Final = 7 * 1024
 MIN_COOKIES: Final = 8
 #: The row that holds the login state. No domain has this name.
 _LOGIN_ROW: Final = "#login"
+_NUMBER: Final = re.compile(r"[0-9a-f]{8,}|[0-9]+", re.IGNORECASE)
 
 _Key = tuple[str, str, str]
 
@@ -164,7 +166,7 @@ class Jar:
         return _load(self.tx, self.job, self.digest, _list_domains(self.host))
 
     def merge(self, cookies: Collection[Cookie], *, protected: Collection[_Key]) -> int:
-        """Save cookies, and return the number that were dropped to stay within the limits."""
+        """Save cookies, and return the number of evicted ones that later pages may need."""
         changed = dict.fromkeys(map(_get_domain, cookies))
         own_domains = _list_domains(self.host)
         # A host receives the cookies of all its domains in one header, so they share the limit.
@@ -177,15 +179,13 @@ class Jar:
         merged = {identify(cookie): cookie for cookie in (*saved, *changes)}
         kept = [cookie for cookie in merged.values() if cookie.max_age_s > 0]
         evicted = _evict(kept, protected)
-        dropped = len(evicted)
         for domain in dict.fromkeys(map(_get_domain, (*changes, *evicted))):
             remaining = [cookie for cookie in kept if _get_domain(cookie) == domain]
             if self.tx.db.rows(_HAS_CAPACITY, job=self.job, digest=self.digest, domain=domain, limit=MAX_DOMAINS):
                 self._save(domain, remaining)
             else:
                 log.warning("cookie_jar_full", domain=domain, limit=MAX_DOMAINS)
-                dropped += len(remaining)
-        return dropped
+        return _count_lost(evicted, kept)
 
     def clear(self) -> None:
         self.tx.db.run(_CLEAR, job=self.job, digest=self.digest)
@@ -238,6 +238,12 @@ def _evict(cookies: list[Cookie], protected: Collection[_Key]) -> list[Cookie]:
         cookies.remove(cookie)
         size_bytes -= _measure(cookie)
     return evicted
+
+
+def _count_lost(evicted: Iterable[Cookie], kept: Iterable[Cookie]) -> int:
+    """Count evicted cookies, except those of a long series such as ``viewed_17``, which overflows a browser too."""
+    series = Counter(_NUMBER.sub("0", cookie.name) for cookie in kept)
+    return sum(series[_NUMBER.sub("0", cookie.name)] < MIN_COOKIES for cookie in evicted)
 
 
 def _get_domain(cookie: Cookie) -> str:

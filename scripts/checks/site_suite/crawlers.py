@@ -51,7 +51,7 @@ def crawl_rows(
     output.mkdir(parents=True, exist_ok=True)
     rows = output / "rows.jsonl"
     rows.unlink(missing_ok=True)
-    command: list[str | Path] = [executable, "crawl", *arguments, "-o", rows, "--strict"]
+    command: list[str | Path] = [executable, "crawl", *arguments, "-o", rows]
     command += ["--allow-private", "on", "--rate", "0"]
     if running.cookie:
         command += ["--cookie", running.cookie]

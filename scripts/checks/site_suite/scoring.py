@@ -10,10 +10,8 @@ from collections.abc import Sequence
 import attrs
 
 MAX_REPEATED_FRACTION = 0.02
-#: The exit code of each verdict under --strict.
+#: The exit code of each verdict.
 EXIT_CODES = {"complete": 0, "incomplete": 4}
-#: A complete crawl that prints this also exits with 4.
-BROKEN_LINKS = "--strict does not accept broken links"
 ROW_FORMAT = "{:<17} {:<7} {:>9} {:>7} {:>5} {:>8} {:>8} {:>7} {:<5}  {}"
 
 
@@ -37,7 +35,7 @@ class Crawl:
             return "did not end"
         match = re.search(r"^(Complete|Incomplete)\b", self.summary, re.MULTILINE)
         verdict = match[1].lower() if match else "no verdict"
-        expected_code = EXIT_CODES.get("incomplete" if BROKEN_LINKS in self.summary else verdict)
+        expected_code = EXIT_CODES.get(verdict)
         if "bad run:" in self.summary:  # such as a pagination with a failed page
             expected_code = 6
         return verdict if self.exit_code == expected_code else f"{verdict}, exit code {self.exit_code}"

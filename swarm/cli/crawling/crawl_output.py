@@ -25,7 +25,7 @@ from swarm.crawler.outputs.saving import default_rows, save, stream_rows
 from swarm.crawler.outputs.target import MARKDOWN_FORMATS, Target
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import ExitCode, exit_code
+from swarm.crawler.reports.decisions import ExitCode, crawl_exit_code
 from swarm.errors import BadRun
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
@@ -66,7 +66,7 @@ def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> i
     print_crawl_summary(client, report, writer.graph)
     if rejection and target:
         report_kept_output(rejection, job, target, output_format=definition.output_format, chosen=writer.label)
-    code = exit_code(report, "crawl", strict=definition.strict, output="kept" if rejection else "written")
+    code = crawl_exit_code(report, strict=definition.strict, is_output_kept=rejection is not None)
     if code == ExitCode.INCOMPLETE and report.is_complete:
         print_notice("error: --strict does not accept broken links; --exclude skips them")
     return code

@@ -38,7 +38,7 @@ _SCRAPY_FLAGS: Final = {"argument": "-a", "setting": "-s", "append": "-o", "over
 @click.option("--python", metavar="PATH", help="The interpreter that has Scrapy.  [default: detected]")
 @click.option("--restart", is_flag=True, help="Fetch every page again instead of resuming an interrupted run.")
 @click.option("--name", metavar="TEXT", help="Job name.  [default: the spider's name]")
-@click.option("--strict", is_flag=True, help="Exit with code 4 if a request got no response.")
+@click.option("--strict", is_flag=True, help="Treat broken links as gaps, and exit with code 4.")
 @add_flags(["label", "trusted_only", "trust_all_workers", "reward", "budget", "settle"])
 @add_flags(options_of("crawl", Part.LOCAL), has_defaults=False)
 def runspider(

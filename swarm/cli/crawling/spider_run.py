@@ -7,6 +7,7 @@ import signal
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 import attrs
 import click
@@ -14,15 +15,15 @@ import click
 from swarm.cli.base import EXIT_REFUSED, print_warning
 from swarm.cli.local import open_swarm
 from swarm.cli.options.payment import check_paid, warn_of_costs
-from swarm.cli.output import failure_text
+from swarm.cli.results.verdicts import print_report
 from swarm.client import Client
 from swarm.crawler.jobs import resume_keys
 from swarm.crawler.jobs.crawls import build_new_crawl, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.reports.decisions import exit_code
-from swarm.crawler.reports.failures import report_requests
-from swarm.crawler.spiders.bridge import Bridge, Totals, read_messages
+from swarm.crawler.reports.decisions import crawl_exit_code
+from swarm.crawler.reports.spiders import report_spider
+from swarm.crawler.spiders.bridge import Bridge, Finish, Totals, read_messages
 from swarm.crawler.spiders.process import find_project, find_python, start_spider
 from swarm.crawler.spiders.state import RunState
 from swarm.errors import ConfigurationError, SwarmError
@@ -32,10 +33,13 @@ from swarm.jobs.limits import check_limit
 from swarm.jobs.locks import hold_lock
 from swarm.jobs.option_types import Part
 from swarm.jobs.runner import Run, Warn, open_run
-from swarm.model import JobId, Reason
+from swarm.model import JobId
 from swarm.process.command_line import EXIT_INTERRUPTED
 from swarm.wire import Requires
 from swarm.wire.tasks import NewJob
+
+#: Scrapy's reasons for closing a spider that has work left, other than the spider's own limits.
+_UNFINISHED: Final = ("shutdown", "memusage_exceeded")
 
 
 @attrs.define
@@ -127,19 +131,21 @@ def run_spider(
             is_interrupted = _wait_for_spider(bridge)
             code = process.wait()
             _print_totals(totals := bridge.count(), stored=stored)
-            if is_interrupted or bridge.finish_reason in (None, "shutdown") or code < 0:
+            finish = bridge.finish
+            if is_interrupted or finish is None or finish.reason in _UNFINISHED or code < 0:
                 click.echo("the spider did not finish; rerun this command to resume", err=True)
                 return EXIT_INTERRUPTED if is_interrupted else EXIT_REFUSED
-            outcome = _finish(run, totals, strict=strict)
+            outcome = _finish(run, totals, finish, strict=strict)
             return code or outcome
 
 
-def _finish(run: Run, totals: Totals, *, strict: bool) -> int:
+def _finish(run: Run, totals: Totals, finish: Finish, *, strict: bool) -> int:
     if not run.client.close_job(run.job).done:
         run.client.cancel_job(run.job)  # requests of an earlier run that this one did not repeat
     run.is_finished = True
-    report = report_requests(run.client.job(run.job), totals.responses, totals.failures, totals.examples)
-    return exit_code(report, "runspider", strict=strict)
+    report = report_spider(run.client.job(run.job), totals, finish)
+    print_report(report, is_quiet=True)
+    return crawl_exit_code(report, strict=strict)
 
 
 def _build_arguments(spider: str, options: Sequence[tuple[str, str]], others: Sequence[str]) -> list[str]:
@@ -176,8 +182,3 @@ def _wait_for_spider(bridge: Bridge) -> bool:
 def _print_totals(totals: Totals, *, stored: int) -> None:
     replayed = f", {totals.replayed} of them replayed" if stored or totals.replayed else ""
     click.echo(f"{number_of(totals.responses, 'response')}{replayed}", err=True)
-    for reason, count in totals.failures.most_common():
-        outcome = "skipped" if reason == Reason.ROBOTS else "failed"
-        click.echo(
-            f"{number_of(count, 'request')} {outcome}: {failure_text(reason, *totals.examples[reason])}", err=True
-        )

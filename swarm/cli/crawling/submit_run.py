@@ -83,7 +83,7 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
             if target is not None:
                 return _export(run, definition, target)
             if _should_wait(definition, as_json=as_json):
-                return watch_job(client, run.job, local_settings, strict=definition.wait)
+                return watch_job(client, run.job, local_settings)
             return 0
 
 
@@ -177,6 +177,6 @@ def _should_wait(job: JobDefinition, *, as_json: bool) -> bool:
 def _export(run: Run, job: JobDefinition, target: Target) -> int:
     write = partial(write_job, run.client, run.job, target, job.output_format, no_ids=job.no_ids)
     with clean_up_on_signals():
-        code = watch_job(run.client, run.job, strict=True, export=write)
+        code = watch_job(run.client, run.job, export=write)
     run.is_finished = code not in (EXIT_INTERRUPTED, ExitCode.UNAVAILABLE) and run.client.job(run.job).done
     return code

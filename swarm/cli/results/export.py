@@ -41,7 +41,7 @@ from swarm.crawler.outputs.saving import default_rows, has_markdown, name_run, s
 from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Target, describe_bare_name
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import exit_code
+from swarm.crawler.reports.decisions import ExitCode, exit_code
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
 from swarm.formatting import shell
 from swarm.formatting.counts import number_of
@@ -93,7 +93,7 @@ MAX_NAME_CHARS: Final = 150
 @click.option(
     "--accept",
     is_flag=True,
-    help="Accept a bad, empty or incomplete run: let it replace the output and become the --since baseline.",
+    help="Accept a bad, empty or incomplete run: replace the output, make it the --since baseline, and exit with 0.",
 )
 @ipfs_options
 def results(
@@ -215,10 +215,11 @@ def write_job(
         except BadRun as exc:
             print_verdict(report := builder.finish(client))
             report_kept_output(exc, name, target, output_format=output_format, chosen=rows.label)
-            return exit_code(report, "results", output="kept")
+            return exit_code(report, is_output_kept=True)
     report = builder.finish(client)
     _print_summary(client, report, name, lists_failures=failed)
-    return exit_code(report, "results", output="none" if target is None else "written")
+    code = exit_code(report)
+    return ExitCode.OK if accept and code != ExitCode.UNAVAILABLE else code
 
 
 def _check_markdown(

@@ -109,7 +109,7 @@ def parse(
         except BadRun as exc:
             print_verdict(report := builder.finish(client))
             print_error(str(exc), "to write the rows anyway, choose another output")
-            return exit_code(report, "parse", output="kept")
+            return exit_code(report, is_output_kept=True)
         if repairs.done:
             client.end_warnings(source.job, repairs.done)
         report = builder.finish(client)
@@ -117,7 +117,7 @@ def parse(
     if not (written or report.find(catalog.INVALID_ROWS.code) or report.find(catalog.UNREADABLE.code)):
         print_notice(f"no selector matched in job {source.name}; to select another job, run: swarm parse JOB")
     print_report(report, is_quiet=True)
-    return exit_code(report, "parse")
+    return exit_code(report)
 
 
 def _start_report(source: Source, spec: Mapping[str, Any]) -> tuple[ReportBuilder, Sequence[FieldWarning]]:

@@ -157,8 +157,18 @@ class _Attempt:
         if mark is not None and (not refusal or mark == Mark.LOGOUT_LINK or is_closed(guests[0])):
             return self._accept(mark, self._page_url, guests, members)
         has_new_link = Mark.LOGOUT_LINK in last.page.marks and not any(Mark.LOGOUT_LINK in g.page.marks for g in guests)
+        if has_new_link and not refusal and await self._is_watchable(last, members):
+            # The job's pages may look the same to guests, so workers watch the page that the form led to.
+            return self._accept(Mark.LOGOUT_LINK, last.hop.url, guests, members)
         is_repeatable = has_new_link or (not refusal and await self._leads_to_closed_page(last))
         return Session(self.client.cookies, is_verified=False, is_repeatable=is_repeatable)
+
+    async def _is_watchable(self, last: Visit, members: list[Visit]) -> bool:
+        """Return whether the job's page is shown, and the page that the form redirected to keeps its logout link."""
+        if not (members and is_shown(members[0]) and last.is_redirected):
+            return False
+        visits = await self._sample(self.client, last.hop.url)
+        return any(Mark.LOGOUT_LINK in visit.page.marks for visit in visits)
 
     async def _leads_to_closed_page(self, last: Visit) -> bool:
         """Return whether the password led to a page that guests cannot open, such as that of the account."""

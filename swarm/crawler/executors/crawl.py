@@ -112,8 +112,6 @@ class Crawl:
         """Fetch the task's URLs and store their bodies, records and links."""
         spec = self.read(task.spec)
         previous = _read_previous(task)
-        if previous is not None and previous.is_unmodified:
-            return Execution(outcomes=(msgspec.structs.replace(previous.unchanged(task.urls[0]), is_assumed=True),))
         if not spec.is_sitemap:
             tools = prepare_accept(tools, spec.selectors, spec.each)
         if spec.is_step:

@@ -105,8 +105,7 @@ class Scrape:
 
             async def process(capture: Capture) -> UrlOutcome:
                 check_status(capture, spec.ok_status)
-                if task.request is not None:
-                    check_login(capture, task.request)
+                check_login(capture, task.request)
                 await self._cuts.check(task, capture, tools)
                 page, parsed = await read_page(
                     capture, spec, tools.renderer, parse, fields=spec.extract, each=spec.each

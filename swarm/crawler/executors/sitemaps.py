@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
-from itertools import zip_longest
 from typing import Final
 
 import anyio.to_thread
@@ -50,13 +49,11 @@ async def add_sitemaps(outlinks: Outlinks, url: str, tools: Tools, parser: Parse
     sitemap = msgspec.json.decode(parsed.links, type=Outlinks)
     if sitemap.names and "xml" not in capture.headers.get("content-type", ""):  # an error page with status 200
         return checked
-    links = dict.fromkeys(outlinks.links, 0) | dict(zip_longest(sitemap.links, sitemap.modified, fillvalue=0))
+    links = dict.fromkeys((*outlinks.links, *sitemap.links))
     if sitemap.names or sitemap.problems or sitemap.originals or len(links) > MAX_LINKS or _is_foreign(sitemap, url):
         return _with_tasks(outlinks, [default])
     nofollow = tuple(link for link in outlinks.nofollow if link not in links)
-    return _with_tasks(
-        replace(checked, links=tuple(links), modified=tuple(links.values()), nofollow=nofollow), sitemap.sitemaps
-    )
+    return _with_tasks(replace(checked, links=tuple(links), includes_sitemap=True, nofollow=nofollow), sitemap.sitemaps)
 
 
 def _is_foreign(sitemap: Outlinks, url: str) -> bool:

@@ -8,8 +8,7 @@ from __future__ import annotations
 import functools
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator
-from datetime import UTC, datetime, timedelta
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final
 from urllib.parse import quote
@@ -53,7 +52,6 @@ _ROUTE_ID: Final = re.compile(r"(#[^?#]*)\?id=[^&]*$")
 
 class _Reference(Struct, frozen=True, gc=False):
     href: str
-    modified: int = 0
     is_nofollow: bool = False
     is_feed: bool = False
     is_action: bool = False
@@ -162,7 +160,7 @@ def _add_links(
     losses: LossLog,
 ) -> Outlinks:
     """Resolve references and sort them into the fields of ``outlinks``."""
-    links: dict[str, int] = {}
+    links: dict[str, None] = {}
     lists: dict[str, dict[str, None]] = defaultdict(dict)
     routes: dict[str, str] = {}
     invalid: dict[str, str] = {}
@@ -197,19 +195,18 @@ def _add_links(
         if reference.is_nofollow:
             lists["nofollow"][link] = None
         else:
-            links.setdefault(link, reference.modified)
+            links[link] = None
         for name in reference.list_names():
             lists[name][link] = None
     scripted = {link: None for link in lists["scripted"] if link not in lists["actions"]}
     lists["scripted"] = scripted
     lists["actions"] |= scripted  # ``Outlinks`` stores them as a subset of the actions
     lists["nofollow"] = {link: None for link in lists["nofollow"] if link not in links}
-    modified = tuple(links.values()) if any(links.values()) else ()
     fields = {name: tuple(urls) for name, urls in lists.items()}
     problems = outlinks.problems | _limit_problems(routes | invalid, losses)  # routes first: they may have rows
     if is_truncated:
         problems[url] = Skip.INCOMPLETE
-    return replace(outlinks, links=tuple(links), modified=modified, problems=problems, **fields)
+    return replace(outlinks, links=tuple(links), problems=problems, **fields)
 
 
 def _limit_problems(problems: dict[str, str], losses: LossLog) -> dict[str, str]:
@@ -284,30 +281,19 @@ def _text_references(text: str, is_truncated: bool) -> Iterator[_Reference]:
     return map(_Reference, _LISTED_URL.findall(text.rpartition("\n")[0] if is_truncated else text))
 
 
+def _is_permalink(guid: str, attributes: Mapping[str, str]) -> bool:
+    return guid.startswith("http") and attributes.get("isPermaLink") != "false"
+
+
 def _xml_references(page: XmlPage) -> list[_Reference]:
     """Collect the references of a sitemap, a sitemap index or a feed."""
     references: list[_Reference] = []
     for name, parent, text, attributes in page.elements():
         if (parent, name) in {("sitemap", "loc"), ("sitemapindex", "sitemap")}:
             references.append(_Reference(text, is_sitemap=True))
-        elif (parent, name) == ("url", "loc"):
-            references.append(_Reference(text))
-        elif (parent, name) == ("url", "lastmod") and references:
-            references[-1] = replace(references[-1], modified=_parse_lastmod(text))
-        elif name == "guid" and text.startswith("http") and attributes.get("isPermaLink") != "false":
+        elif (parent, name) == ("url", "loc") or (name == "guid" and _is_permalink(text, attributes)):
             references.append(_Reference(text))
         elif name == "link":
             is_page = attributes.get("rel", "alternate") in {"alternate", "next"}
             references.append(_Reference(attributes["href"] if "href" in attributes and is_page else text))
     return references
-
-
-def _parse_lastmod(date: str) -> int:
-    """Return the latest Unix time that a sitemap date can mean, or 0 if it is invalid."""
-    try:
-        moment = datetime.fromisoformat(date)
-        if len(date) <= len("2026-01-31"):
-            moment += timedelta(hours=36)  # the end of that day in any time zone
-        return max(0, int(moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()))
-    except (ValueError, OverflowError):
-        return 0

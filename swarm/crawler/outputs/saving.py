@@ -30,6 +30,7 @@ from swarm.crawler.outputs.target import (
 )
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.decisions import Replacement
+from swarm.crawler.reports.verdict import raise_for_report
 from swarm.model import DISCARDED, Reason
 from swarm.wire import RECHECK_KEY
 
@@ -78,18 +79,19 @@ def save(
         rows: A function that returns the rows to write for a ``Result``. The default omits failures.
         chosen: A label for a custom ``rows`` function. A call resumes only an export with the same label.
         each: Called with every ``Result``. Results that an earlier call wrote have no manifest or records.
-        force: Replace existing data even if the run is bad, empty or incomplete.
+        force: Accept a bad, empty or incomplete run: replace existing data, and return normally.
         save_downloads: Save the files of a crawl with ``download`` in ``files/``, which is next to the output if that
             is a file, and otherwise in the current directory.
         on_archive: Called after a ``.car`` output is written, with an object that has its ``cid`` and its ``signer``.
-        builder: Receives every result, for a caller that needs the job's report too.
+        builder: Receives every result, for a caller that judges the job's report itself.
 
     Returns:
-        The total number of rows, or of pages for an archive. It is 0 if every task failed.
+        The total number of rows, or of pages for an archive.
 
     Raises:
-        BadRun: Existing data was kept because the run is bad, extracted nothing, or is incomplete and smaller; or
-            because it would delete the pages of a different job from a folder.
+        IncompleteRun: The job is incomplete. Raised after its rows are written.
+        BadRun: The run is bad. Or existing data was kept, because the run extracted nothing, is incomplete and smaller,
+            or would delete the pages of a different job from a folder.
         ConfigurationError: The output or its format is not supported.
         OSError: The file cannot be created.
         SwarmError: Writing failed, or the root became unreachable.
@@ -101,6 +103,7 @@ def save(
     """
     target = _resolve_target(client, job, output, table)
     directory = Path() if target.is_stream or "://" in target.location else Path(target.location).parent
+    is_judged = builder is None and not force
     builder = builder or ReportBuilder(client.job(job))
 
     def on_result(result: Result) -> None:
@@ -108,8 +111,29 @@ def save(
             save_files(client, result, directory)
         each(result)
 
+    written = _write_job(
+        client, builder, target, rows=rows, chosen=chosen, each=on_result, force=force, on_archive=on_archive
+    )
+    if is_judged:
+        raise_for_report(builder.finish(client))
+    return written
+
+
+def _write_job(
+    client: Client,
+    builder: ReportBuilder,
+    target: Target,
+    *,
+    rows: Callable[[Result], Iterable[Mapping[str, Any]]],
+    chosen: str,
+    each: Callable[[Result], object],
+    force: bool,
+    on_archive: Callable[[WrittenArchive], object],
+) -> int:
+    job = builder.job.id
+
     def record(result: Result) -> None:
-        on_result(result)
+        each(result)
         builder.add(result)
 
     if target.format == "car":
@@ -131,9 +155,7 @@ def save(
 
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
     run = name_run(job, chosen)
-    written = write_output(
-        client, builder, target, read_batches, run=run, selection=selection, each=on_result, force=force
-    )
+    written = write_output(client, builder, target, read_batches, run=run, selection=selection, each=each, force=force)
     return written or 0
 
 

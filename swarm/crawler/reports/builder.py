@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from swarm.model import Cid
     from swarm.wire import JobView
 
-#: The largest job whose results a command reads only for a report.
+#: The largest job whose report the dashboard shows. The root reads larger jobs one at a time.
 MAX_JUDGED_TASKS: Final = 20_000
 #: Sites mostly use nofollow for edit forms and sort orders. It is worth overriding if it left fewer pages than this.
 _FEW_PAGES: Final = 5

@@ -94,6 +94,15 @@ UNCHECKED_ROWS: Final = _gap(
 LOST_ROWS: Final = _gap("lost_rows", "the job lost rows although no field broke", "for details: `swarm show {job}`")
 UNWRITTEN_FILES: Final = _gap("unwritten_files", "{count} not written to the output", noun="file")
 TRUNCATED_LIST: Final = _gap("truncated_list", "part of the URL list was not submitted")
+IGNORED_RESPONSES: Final = _gap(
+    "ignored_responses",
+    "{count} had HTTP status {status}, which the spider did not handle",
+    "run the spider again; if this is expected, give such requests an errback",
+    "response",
+)
+SPIDER_ERRORS: Final = _gap(
+    "spider_errors", "{count} in the spider's callbacks or pipelines", "Scrapy's log has the tracebacks", "exception"
+)
 
 UNCHECKED: Final = _doubt(
     UNCHECKED_CODE, "the results have not been checked", "`swarm results {job}` reports whether they are complete"
@@ -107,7 +116,7 @@ UNCONFIRMED_CALLS: Final = _doubt(
     "a check needs a second worker with the function, and funds for another run",
     "result",
 )
-LOGIN_UNVERIFIED: Final = _doubt(
+LOGIN_UNVERIFIED: Final = _gap(
     "login_unverified", UNVERIFIED_CAUSE, "use `--login-check SELECTOR`, with an element that only members see"
 )
 BARE_PAGES: Final = _doubt(
@@ -125,17 +134,17 @@ MISSED_ITEMS: Final = _doubt(
     "{count} had no row, unlike other pages with the same template",
     "open the example; if it has data, use `--example` or `--extract` instead of `--auto`",
 )
-GUEST_PAGES: Final = _doubt(
+GUEST_PAGES: Final = _gap(
     LossCode.GUEST_PAGE.value,
     "{count} had the guests' link to log in, although the session was valid",
-    "compare the rows with a browser that is logged in; the site may cache pages",
+    "the site may cache such pages; if they are the same for guests, use `swarm results {job} --accept`",
 )
-UNCHECKED_SESSION: Final = _doubt(
+UNCHECKED_SESSION: Final = _gap(
     LossCode.UNCHECKED_SESSION.value,
     "{count} may have been fetched after the session ended",
     "use `--login-check SELECTOR`, with an element that members see on every page",
 )
-DROPPED_COOKIES: Final = _doubt(
+DROPPED_COOKIES: Final = _gap(
     LossCode.DROPPED_COOKIE.value,
     "{count} dropped at the cookie jar's limits, so later pages may differ",
     "pass the cookies that matter with `--cookie`",
@@ -238,10 +247,11 @@ OUT_OF_SCOPE: Final = _note("out_of_scope", "{count} dropped: redirected to a UR
 NOT_DOWNLOADED: Final = _note(
     "not_downloaded", "{count} not downloaded: the selectors cannot read the content type", noun="file"
 )
+#: Only for jobs that were stored before 0.8.0.
 ASSUMED_PAGES: Final = _note(
     "assumed_unchanged",
     "{count} not fetched: unchanged according to the sitemap's lastmod",
-    "omit `--since` to fetch every page",
+    "run the job again to fetch every page",
 )
 ROWLESS_ITEMS: Final = _note("rowless_items", "{count} had no row, unlike most pages with similar URLs")
 ROWLESS_PAGES: Final = _note("rowless_pages", MISSED_ITEMS.message)

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from enum import Enum, IntEnum, auto
-from typing import Final, Literal, NamedTuple
+from typing import Final, NamedTuple
 
-from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import Reason, Status
 
 #: A table is updated page by page, and this many pages can really become empty at once.
 MAX_EMPTIED_PAGES: Final = 4
-
-CommandName = Literal["crawl", "wait", "runspider", "results", "parse"]
-#: Whether a command had an output, and left its earlier content in place.
-OutputOutcome = Literal["none", "written", "kept"]
 
 
 class ExitCode(IntEnum):
@@ -26,35 +21,29 @@ class ExitCode(IntEnum):
     BROKEN = 6
 
 
-def exit_code(report: JobReport, command: CommandName, *, strict: bool = False, output: OutputOutcome = "none") -> int:
-    """Return a command's exit code. ``wait`` stands for ``submit --wait``, and ``strict`` for ``--strict``."""
-    is_unreadable = report.find(catalog.UNREADABLE.code) or report.find(catalog.UNSAVED_BODIES.code)
-    if is_unreadable or (report.has_only_failures and command in ("crawl", "runspider")):
+def exit_code(report: JobReport, *, strict: bool = False, is_output_kept: bool = False) -> ExitCode:
+    """Return the exit code of a command that waits for a job or reads its results.
+
+    Args:
+        report: The job's report.
+        strict: Broken links count as gaps.
+        is_output_kept: The run was not allowed to replace the command's output.
+    """
+    if report.find(catalog.UNREADABLE.code) or report.find(catalog.UNSAVED_BODIES.code):
         return ExitCode.UNAVAILABLE
-    if output == "kept" or (output == "written" and report.select(Severity.BAD)):
-        return ExitCode.BROKEN
-    if command == "crawl":
-        return _judge_crawl(report, strict=strict)
-    if command == "wait":
-        return _judge_tasks(report)
-    return ExitCode.INCOMPLETE if command == "runspider" and strict and report.findings else ExitCode.OK
-
-
-def _judge_tasks(report: JobReport) -> int:
-    job = report.job
-    completed = job.counts.get(Status.COMPLETED, 0)
-    if completed + (job.opted_out if completed else 0) < job.total:
-        return ExitCode.INCOMPLETE
-    return ExitCode.BROKEN if job.warnings else ExitCode.OK
-
-
-def _judge_crawl(report: JobReport, *, strict: bool) -> int:
-    if report.job.warnings:
+    if is_output_kept or report.job.warnings:
         return ExitCode.BROKEN
     has_broken_links = any(link.code not in (Reason.ROBOTS, Reason.OPTED_OUT) for link in report.dead_links)
-    if report.find(Skip.BUDGET) or (strict and (report.gaps or has_broken_links)):
+    if report.gaps or (strict and has_broken_links):
         return ExitCode.INCOMPLETE
     return ExitCode.OK
+
+
+def crawl_exit_code(report: JobReport, *, strict: bool, is_output_kept: bool = False) -> ExitCode:
+    """Return the exit code of a crawl or a spider, which has not started if none of its pages could be fetched."""
+    if report.has_only_failures:
+        return ExitCode.UNAVAILABLE
+    return exit_code(report, strict=strict, is_output_kept=is_output_kept)
 
 
 class PendingOutput(NamedTuple):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from enum import IntEnum, auto
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -14,7 +14,7 @@ from swarm.crawler.reports.navigation import Navigation
 from swarm.crawler.reports.siblings import SiblingIndex, has_number
 from swarm.formatting.counts import number_of
 from swarm.jobs.remedies import Remedy, RemedyStep, build_remedy, format_remedy
-from swarm.jobs.report import JobFinding, JobReport, Severity
+from swarm.jobs.report import JobFinding, Severity
 from swarm.model import Reason
 from swarm.storage.scratch import ScratchDatabase
 from swarm.stored_text import is_unresolved_host, names_private_address, read_returned_status
@@ -45,7 +45,7 @@ ADVICE: Final = {
 #: Most sites link to pages that do not exist or are closed to crawlers.
 _DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
 #: None stands for the failures of early releases, which have no status.
-_BROKEN_LINK_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_URI_TOO_LONG, None)
+BROKEN_LINK_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_URI_TOO_LONG, None)
 
 
 class _Kind(IntEnum):
@@ -196,7 +196,7 @@ def _mark_categories(database: ScratchDatabase, navigation: Navigation) -> None:
 def _classify_link(failure: PageFailure, *, is_requested: bool) -> _Kind:
     if failure.reason == Reason.ROBOTS or (failure.reason == Reason.HTTP_4XX and failure.status == HTTPStatus.GONE):
         return _Kind.HARMLESS
-    if failure.reason == Reason.HTTP_4XX and failure.status in _BROKEN_LINK_STATUSES:
+    if failure.reason == Reason.HTTP_4XX and failure.status in BROKEN_LINK_STATUSES:
         return _Kind.MISSING
     if is_requested:
         return _Kind.LOST
@@ -226,14 +226,3 @@ def _build_finding(
         source="failure",
         checksum=checksum,
     )
-
-
-def report_requests(
-    job: JobView, responses: int, failures: Mapping[str, int], examples: Mapping[str, tuple[str, str]]
-) -> JobReport:
-    """Report on a spider's run, whose job also has the requests of earlier runs. Examples are a URL and a detail."""
-    findings = tuple(
-        _build_finding(job, PageFailure.read(url, reason, detail), Severity.GAP, failures[reason])
-        for reason, (url, detail) in examples.items()
-    )
-    return JobReport(job=job, findings=findings, pages=responses, has_only_failures=bool(findings) and not responses)

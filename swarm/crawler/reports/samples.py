@@ -176,8 +176,7 @@ class PageSamples:
         partial = []
         for index, outlinks in self._outlinks.items():
             page = hints.get(index.body or "", PageHints())
-            # A start page has dates if the default sitemap was added to its links.
-            if outlinks.modified or not any((page.pager_button, page.loads_on_scroll, page.ranges)):
+            if outlinks.includes_sitemap or not any((page.pager_button, page.loads_on_scroll, page.ranges)):
                 listed |= siblings.select_items(index.url, outlinks.links)
             else:
                 partial.append((index.url, page, siblings.select_items(index.url, outlinks.links)))

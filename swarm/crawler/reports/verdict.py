@@ -1,9 +1,8 @@
-"""A job's report as Python callers get it: a ``Verdict``, log messages, warnings and exceptions."""
+"""A job's report as Python callers get it: a ``Verdict``, log messages and exceptions."""
 
 from __future__ import annotations
 
 import logging
-import warnings
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -131,20 +130,25 @@ def log_report(report: JobReport, log: logging.Logger) -> None:
     log.log(logging.INFO if report.is_complete else logging.WARNING, "%s", Verdict.of(report))
 
 
-def raise_for_report(report: JobReport, *, strict: bool) -> None:
-    """Raise the exception that corresponds to the exit code of ``swarm crawl``. A broken field is a ``UserWarning``."""
-    code = exit_code(report, "crawl", strict=strict)
+def raise_for_report(report: JobReport, *, strict: bool = False) -> None:
+    """Raise an exception unless a command would exit with 0."""
+    if exit_code(report, strict=strict) == ExitCode.OK:
+        return
     if unreadable := report.find(catalog.UNREADABLE.code):
         raise SwarmError(f"unreadable results: {unreadable.count}, such as {unreadable.example}")
-    if code == ExitCode.UNAVAILABLE:
+    for warning in report.job.warnings:
+        if warning.is_bad_run:
+            parts = (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis, warning.repair)
+            raise BadRun("; ".join(filter(None, parts)))
+    verdict = Verdict.of(report)
+    if verdict.gaps:
+        raise IncompleteRun(str(verdict))
+    raise IncompleteRun(f"strict does not accept broken links: {'. '.join(map(str, verdict.dead_links))}")
+
+
+def raise_for_crawl(report: JobReport, *, strict: bool) -> None:
+    """Raise the exception that corresponds to the exit code of ``swarm crawl``."""
+    if report.has_only_failures and not report.find(catalog.UNREADABLE.code):
         causes = report.failures or report.gaps  # cancelled tasks are not failures
         raise SwarmError(f"no page could be fetched: {_describe(causes[0])}")
-    for warning in sorted(report.job.warnings, key=lambda warning: warning.is_bad_run):
-        message = "; ".join(filter(None, (warning.message, f"see {', '.join(warning.pages)}", warning.diagnosis)))
-        if warning.is_bad_run:
-            raise BadRun(f"{message}; {warning.repair}")
-        warnings.warn(message, stacklevel=1)
-    if strict and code:
-        verdict = Verdict.of(report)
-        links = ". ".join(map(str, verdict.dead_links))
-        raise IncompleteRun(str(verdict) if verdict.gaps else f"strict does not accept broken links: {links}")
+    raise_for_report(report, strict=strict)

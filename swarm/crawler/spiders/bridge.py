@@ -17,6 +17,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 import attrs
@@ -71,11 +72,19 @@ class _Request(msgspec.Struct, tag="request"):
     notes: list[str]
 
 
-class _Finish(msgspec.Struct, tag="finish"):
+class Finish(msgspec.Struct, tag="finish"):
+    """The spider's last message."""
+
+    #: The reason that Scrapy gave for closing the spider.
     reason: str
+    #: The number of responses that the spider did not handle, by HTTP status.
+    ignored: dict[int, int]
+    #: The number of exceptions in callbacks and pipelines, and a description of the first.
+    errors: tuple[int, str]
+    has_items: bool
 
 
-_decode: Final = msgspec.json.Decoder(Start | _Request | _Finish).decode
+_decode: Final = msgspec.json.Decoder(Start | _Request | Finish).decode
 
 
 def read_messages(connection: socket.socket) -> Iterator[tuple[Any, bytes]]:
@@ -94,12 +103,14 @@ class Totals:
         replayed: The number of responses that an earlier run had requested.
         failures: The number of requests that still have no response, by reason.
         examples: A URL and an error message for each reason.
+        error_statuses: The last status of each URL that returned an HTTP error.
     """
 
     responses: int = 0
     replayed: int = 0
     failures: Counter[str] = attrs.field(factory=Counter)
     examples: dict[str, tuple[str, str]] = attrs.field(factory=dict)
+    error_statuses: dict[str, int] = attrs.field(factory=dict)
 
 
 class Bridge:
@@ -114,7 +125,7 @@ class Bridge:
         warn: Called once with each distinct warning.
 
     Attributes:
-        finish_reason: The reason that Scrapy gave for closing the spider, or None if it has not done so.
+        finish: The spider's last message, or None if Scrapy has not closed it.
     """
 
     def __init__(
@@ -150,7 +161,7 @@ class Bridge:
         self._outcome: queue.SimpleQueue[Exception | None] = queue.SimpleQueue()
         self._threads = ThreadGroup()
         self._totals = Totals()
-        self.finish_reason: str | None = None
+        self.finish: Finish | None = None
 
     def load(self) -> int:
         """List the responses that earlier runs have stored, and return their number."""
@@ -205,8 +216,8 @@ class Bridge:
 
     def _receive(self, messages: Iterator[tuple[Any, bytes]]) -> None:
         for message, body in messages:
-            if isinstance(message, _Finish):
-                self.finish_reason = message.reason
+            if isinstance(message, Finish):
+                self.finish = message
                 continue
             try:
                 task = self._build_task(message, body)
@@ -303,6 +314,9 @@ class Bridge:
         is_replayed = key in self._replayed
         self._replayed.discard(key)
         self._failed.pop(key, None)
+        self._totals.error_statuses.pop(url, None)
+        if response.status >= HTTPStatus.BAD_REQUEST:
+            self._totals.error_statuses[url] = response.status
         self._totals.responses += 1
         self._totals.replayed += is_replayed
         fields = {"status": response.status, "headers": response.headers, "took_s": response.took_s}

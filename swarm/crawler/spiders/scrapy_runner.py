@@ -73,6 +73,8 @@ _REPLACED_META = {
     "download_maxsize": _REPLACED_SETTINGS["DOWNLOAD_MAXSIZE"],
     "verbatim_url": "the swarm normalizes URLs",
 }
+#: The prefix of the statistics that count, by status, the responses that no callback or errback handled.
+_IGNORED = "httperror/response_ignored_status_count/"
 _HTTP_LIBRARIES = frozenset({"aiohttp", "httpx", "playwright", "requests", "selenium", "urllib.request", "urllib3"})
 #: The exception for each failure reason, in current and in older versions of Scrapy. Scrapy retries all of them.
 _NETWORK_ERRORS = {
@@ -134,6 +136,8 @@ class Connection:
         self._buffer = bytearray()
         self._pending: dict[str, tuple[Request, Deferred[Response]]] = {}
         self._is_interrupted = False
+        #: The number of exceptions in callbacks and pipelines, and a description of the first.
+        self._errors = (0, "")
         self.stored_keys: set[str] = set()
 
     def start(self, crawler: Crawler, notes: list[str]) -> None:
@@ -148,6 +152,8 @@ class Connection:
         )
         crawler.signals.connect(self._listen, signals.spider_opened)
         crawler.signals.connect(self._report_finish, signals.spider_closed)
+        crawler.signals.connect(self._record_error, signals.spider_error)
+        crawler.signals.connect(self._record_error, signals.item_error)
 
     def download(self, request: Request) -> Deferred[Response]:
         return self._download(request, self._keys.take(request))
@@ -191,8 +197,18 @@ class Connection:
         else:
             reactor.addReader(self)
 
-    def _report_finish(self, reason: str) -> None:
-        self._send({"type": "finish", "reason": reason})
+    def _report_finish(self, spider: Any, reason: str) -> None:
+        stats = spider.crawler.stats.get_stats()
+        ignored = {name.removeprefix(_IGNORED): count for name, count in stats.items() if name.startswith(_IGNORED)}
+        fields = {"ignored": ignored, "has_items": "item_scraped_count" in stats}
+        self._send({"type": "finish", "reason": reason, "errors": self._errors, **fields})
+
+    def _record_error(self, failure: Any, response: Response | None) -> None:
+        count, example = self._errors
+        if not count:
+            error = f"{failure.type.__name__}: {failure.getErrorMessage()}"
+            example = f"{response.url}: {error}" if isinstance(response, Response) else error
+        self._errors = count + 1, example
 
     def _send(self, fields: dict[str, Any], body: bytes = b"") -> None:
         encoded = json.dumps(fields).encode()

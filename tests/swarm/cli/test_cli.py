@@ -435,7 +435,7 @@ def test_watch_prints_changes_until_job_finishes(swarm: Swarm, api: FakeApi) -> 
 
     result = swarm("watch")
 
-    assert result.code == 0
+    assert result.code == 4
     assert result.err.splitlines()[:3] == ["2 pending", "1 completed, 1 pending", "1 completed, 1 failed"]
     assert f"1 page failed: http_4xx\n      such as {api.tasks[two]['urls'][0]}" in result.err
     assert result.err.count("http_4xx") == 1
@@ -645,7 +645,7 @@ def test_results_default_to_json_lines(swarm: Swarm, finished: list[str]) -> Non
     rows = [json.loads(line) for line in result.out.splitlines()]
     assert [row["title"] for row in rows] == ["one", "zwei, drei", "four"]
     assert rows[0]["_url"] == "http://site/1"
-    assert result.code == 0
+    assert result.code == 4
     assert "1 task failed; to see why, run: swarm results" in result.err
 
 
@@ -742,7 +742,7 @@ def test_crawl_prints_summary(api: FakeApi, swarm: Swarm) -> None:
     api.on_job_request = advance
     result = swarm("crawl", "https://a.example/", "https://b.example/", "https://c.example/")
 
-    assert (result.code, result.out.count('"_url"')) == (0, 2)
+    assert (result.code, result.out.count('"_url"')) == (4, 2)
     assert "2 rows, from 2 pages" in result.err
     assert "1 page disallowed by robots.txt\n      such as https://b.example/" in result.err
     assert "timeout" not in result.err  # that task was retried
@@ -792,7 +792,7 @@ def test_unmatchable_glob_warns(swarm: Swarm, tmp_path: Path) -> None:
 
 def test_no_ids_omits_id_columns(swarm: Swarm, finished: list[str], tmp_path: Path) -> None:
     printed = swarm("results", "--no-ids")
-    assert swarm("results", "--no-ids", "-o", "plain.csv").code == 0
+    assert swarm("results", "--no-ids", "-o", "plain.csv").code == 4
 
     rows = [json.loads(line) for line in printed.out.splitlines()]
     assert rows
@@ -814,7 +814,7 @@ def test_bodies_are_saved_by_cid(swarm: Swarm, finished: list[str], tmp_path: Pa
 def test_bodies_are_saved_by_url(swarm: Swarm, api: FakeApi, finished: list[str], tmp_path: Path) -> None:
     api.tasks[finished[0]]["urls"] = ["https://shop.example/tea/../list.html?page=1"]
     api.finish(finished[0], body=b"<h1>tea</h1>")
-    assert swarm("results", "--bodies", "pages", "--by-url").code == 0
+    assert swarm("results", "--bodies", "pages", "--by-url").code == 4
 
     (saved,) = (tmp_path / "pages").iterdir()
     assert re.fullmatch(r"shop\.example_tea_\.\._list\.html_page_1-[a-z2-7]{8}\.html", saved.name)
@@ -825,7 +825,7 @@ def test_bodies_are_saved_for_already_exported_rows(swarm: Swarm, finished: list
     swarm("results", "-o", "out.sqlite")
     result = swarm("results", "-o", "out.sqlite", "--bodies", "pages")
 
-    assert result.code == 0, result.err
+    assert result.code == 4, result.err
     assert [saved.read_bytes() for saved in (tmp_path / "pages").iterdir()] == [b"<h1>one</h1>"]
 
 

@@ -97,23 +97,6 @@ async def test_request_is_unconditional_if_rows_cannot_be_reused() -> None:
     assert other_cookies.body != first.body
 
 
-async def test_lastmod_is_trusted_only_without_validators() -> None:
-    product, store = Product(), Store()
-    with open_site({"/tea": product.page}) as site:
-        versioned = await crawl(site, store, None)
-        plain = msgspec.structs.replace(versioned, headers={"content-type": "text/html"})
-
-        reused = await crawl(site, store, plain, modified=1_000, begun_at=2_000.0)
-        assert len(site.requests) == 1
-        await crawl(site, store, plain, modified=3_000, begun_at=2_000.0)
-        await crawl(site, store, plain, begun_at=2_000.0)
-        await crawl(site, store, versioned, modified=1_000, begun_at=2_000.0)
-        assert len(site.requests) == 4
-
-    assert reused.change == "unchanged"
-    assert reused.records == versioned.records
-
-
 async def test_etag_is_sent_only_to_its_own_url() -> None:
     product, store = Product(), Store()
     with open_site({"/tea": redirect("/teas/1"), "/teas/1": product.page}) as site:

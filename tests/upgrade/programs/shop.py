@@ -95,7 +95,7 @@ def show_outputs(client, site):
     tasks = [NewTask(kind="scrape", urls=(site + path,), spec=spec) for path in ("/assam", "/sencha", "/mate")]
     job = client.submit(tasks, name="teas").job
     output = Path.home() / "teas.csv"
-    print("saved:", save(client, job, str(output)))
+    print("saved:", save(client, job, str(output), force=True))
     with output.open() as file:
         print("saved rows:", [row["title"] for row in csv.DictReader(file)])
     verdict = read_verdict(client, job)

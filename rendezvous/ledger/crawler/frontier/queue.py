@@ -32,10 +32,8 @@ from swarm.crawler.links.skips import DEFAULT_SITEMAP, PAGINATION_ENDS, PROBLEMS
 from swarm.model import TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlGuard
 
-#: Keys of a page's ``spec``: the job it is compared with, and its sitemap ``lastmod``. Workers receive that job's
-#: stored result instead.
+#: The key in a page's ``spec`` for the job it is compared with. Workers receive that job's stored result instead.
 SINCE: Final = "since"
-MODIFIED: Final = "modified"
 #: For example, robots.txt lists a sitemap index, which lists sitemaps.
 MAX_NESTED_SITEMAPS: Final = 3
 #: The number of stored links to read at a time.
@@ -56,7 +54,6 @@ class Link(msgspec.Struct, frozen=True, kw_only=True):
     digest: str
     trail: Trail
     is_sitemap: bool = False
-    modified: int = 0
     #: The digest of its stripped URL, if that has yet to be fetched. The link is compared with that page, so it waits.
     awaits: str | None = None
     #: The reason for which it is currently stored as skipped.
@@ -252,9 +249,7 @@ class Frontier:
 
     def _prepare(self, link: Link, task_id: TaskId) -> PreparedTask:
         parent = self.task
-        spec = {
-            key: value for key, value in self.spec.items() if key not in ("sitemaps", "is_sitemap", "listed", MODIFIED)
-        }
+        spec = {key: value for key, value in self.spec.items() if key not in ("sitemaps", "is_sitemap", "listed")}
         meta = self._meta
         if (step := link.trail.step) is not None:
             spec = _build_step_spec(spec, step)
@@ -264,8 +259,6 @@ class Frontier:
             spec |= {"is_sitemap": True, "listed": self.spec.get("listed", 0) + 1}
         else:
             spec["depth"] = link.trail.depth
-        if link.modified and SINCE in spec:
-            spec[MODIFIED] = link.modified
         return PreparedTask(
             id=task_id,
             kind=parent.requirements.kind,

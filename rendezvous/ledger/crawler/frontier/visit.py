@@ -41,7 +41,6 @@ class Visit:
         self._translations = set(report.translations)
         self._scripted = set(report.scripted)
         self._repeats_rows = frontier.trail.repeats_rows
-        self._modified = dict(zip(report.links, report.modified, strict=False))
 
     def process(self) -> TaskId | None:
         """Record the page and admit its links. See ``Follow`` for the return value."""
@@ -218,7 +217,6 @@ class Visit:
                 repeats_rows=self._repeats_rows,
             ),
             is_sitemap=url in self._report.sitemaps,
-            modified=self._modified.get(stripped, 0),
             skipped=skipped,
             type_quota=candidate.type_quota,
         )

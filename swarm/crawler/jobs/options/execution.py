@@ -65,7 +65,7 @@ JOB: Final = (
         "strict",
         Kind.FLAG,
         Part.COMMAND,
-        "Exit with code 4 if the crawl is incomplete or a link is broken.",
+        "Treat broken links as gaps, and exit with code 4.",
         commands=CRAWL,
     ),
     common_options.LABEL,

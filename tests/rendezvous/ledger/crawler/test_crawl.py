@@ -610,20 +610,6 @@ def test_since_last_selects_latest_finished_crawl_with_same_start(world: World) 
     assert world.reader.crawl_before(named, owner="mallory") is None
 
 
-def test_sitemap_lastmod_is_passed_to_task(world: World) -> None:
-    crawl = Crawl(world, spec={"since": str(uuid_utils.uuid7())})
-    page = crawl.fetch()
-    assert page is not None
-    crawl.report_links(page[1], "/a", "/b", modified=(1_000, 0))
-
-    specs = []
-    while granted := world.poll(ALICE, want=1, facts=CRAWLER, partial=True).granted:
-        specs.append(granted[0].task.spec)
-        crawl.report_links(LeaseRef(granted[0].task.id, granted[0].fence), "/a/more")
-
-    assert [spec.get("modified") for spec in specs] == [1_000, None, None]
-
-
 def test_explain_url_reports_gone_page(world: World) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()

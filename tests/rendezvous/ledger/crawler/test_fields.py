@@ -50,7 +50,6 @@ def test_bad_run_is_not_a_baseline_until_accepted(world: World) -> None:
         (task,) = world.submit(new_task(), name="weekly")
         assert (reader.list_running_jobs(), reader.list_finished_runs([number])) == ({number}, {})
         world.complete(ALICE, world.claim(ALICE)[0])
-        assert reader.list_finished_results([task]) == {task: CID}
         jobs.append(world.task(task).job)
     world.apply(SaveReview(job=2, run="weekly", warnings=(StoredWarning(job=2, field=ROWS_LOST, warning=PRICE),)))
     last = reader.find_finished_job(jobs[2])

@@ -13,7 +13,7 @@ from rendezvous.ledger import admin, sweep
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import Quarantine
-from rendezvous.ledger.models.ops import HoldHost, ProcessPoll, ReturnTokens, SetHostPace
+from rendezvous.ledger.models.ops import HoldHost, ProcessPoll, SetHostPace
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state import hosts, transaction
 from rendezvous.ledger.tasks import claimants, host_queues, scheduler, slow_hosts
@@ -53,15 +53,6 @@ def test_requeued_tasks_consume_tokens(world: World) -> None:
     for lease in world.claim(ALICE, want=5):
         world.release(ALICE, lease)
     assert world.claim(BOB, want=5) == []
-
-
-def test_returned_tokens_allow_more_grants(world: World) -> None:
-    world.submit(*(new_task() for _ in range(20)))
-    assert len(world.claim(ALICE, want=5)) == 5
-    world.apply(ReturnTokens(grants={"site.test": 3}))
-    assert len(world.claim(ALICE, want=5)) == 3
-    world.apply(ReturnTokens(grants={"site.test": 100}))
-    assert len(world.claim(ALICE, want=20)) == 5
 
 
 def test_resent_grant_consumes_no_token(world: World) -> None:

@@ -133,7 +133,7 @@ def test_unsigned_archive_is_readable_but_does_not_verify(swarm: Swarm, car: Car
 
     copied = swarm("results", "job.car", "-o", "copy.car")
 
-    assert copied.code == 0
+    assert copied.code == 4
     assert "warning: the original archive is not signed" in copied.err
     assert swarm("results", "job.car", "--failed").out == swarm("results", "--failed").out
     assert "1 task failed; to see why, run: swarm results job.car --failed" in swarm("results", "job.car").err
@@ -188,7 +188,7 @@ def test_added_file_is_detected_and_never_extracted(swarm: Swarm, car: Car) -> N
     car.write("results/0000000/content/..", b"outside")
 
     assert "was modified: results" in swarm("verify", "job.car").err
-    assert swarm("results", "job.car", "--bodies", "pages").code == 0
+    assert swarm("results", "job.car", "--bodies", "pages").code == 4
     assert sorted(path.read_bytes() for path in Path("pages").iterdir()) == [b"<h1>Black</h1>", b"<h1>Green</h1>"]
 
 
@@ -332,7 +332,7 @@ def test_archive_with_a_discarded_page_is_readable(
 
     result = swarm(*command, "job.car")
 
-    assert (result.code, [row["title"] for row in result.rows]) == (0, ["Black"])
+    assert (result.code, [row["title"] for row in result.rows]) == (4, ["Black"])
 
 
 def test_cancelled_tasks_and_skipped_pages_are_reported(swarm: Swarm, api: FakeApi, kubo: Kubo) -> None:
@@ -350,7 +350,8 @@ def test_cancelled_tasks_and_skipped_pages_are_reported(swarm: Swarm, api: FakeA
     for command in (("results",), ("parse", "-e", "title=h1::text"), ("verify",), publish):
         result = swarm(*command, "job.car")
 
-        assert (result.code, result.err.count(f"{warning}  5 URLs: over the page limit\n")) == (0, 1)
+        assert result.code == (4 if command[0] in ("results", "parse") else 0)
+        assert result.err.count(f"{warning}  5 URLs: over the page limit\n") == 1
         assert "scope" not in result.err
 
 

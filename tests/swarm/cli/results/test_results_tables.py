@@ -102,7 +102,7 @@ def test_manifest_without_outcomes_has_no_rows(swarm: Swarm, api: FakeApi) -> No
 
     result = swarm("results")
 
-    assert (result.code, result.rows) == (0, [])
+    assert (result.code, result.rows) == (4, [])
     assert manifest.is_payable
 
 

@@ -97,16 +97,6 @@ def test_a_sitemap_names_pages_and_an_index_names_sitemaps() -> None:
     assert listed == Outlinks(links=("https://shop.example/1", "https://shop.example/2"))
 
 
-def test_sitemap_lastmod_is_parsed() -> None:
-    dates = ("2026-01-31", "2026-01-31T12:00:00+02:00", "2026-01-31T12:00:00Z", "yesterday", "")
-    urls = "".join(f"<url><loc>/{n}</loc><lastmod>{date}</lastmod></url>" for n, date in enumerate(dates))
-
-    listed = links_of(f"<?xml version='1.0'?><urlset>{urls}<url><loc>/last</loc></url></urlset>")
-
-    assert len(listed.links) == 6
-    assert listed.modified == (1769947200, 1769853600, 1769860800, 0, 0, 0)
-
-
 def test_feed_items_are_links() -> None:
     rss = """<rss><channel><link>https://shop.example/</link><item><link>https://shop.example/1</link>
         <guid isPermaLink="false">tag:1</guid></item><item><guid>https://shop.example/2</guid></item></channel></rss>"""

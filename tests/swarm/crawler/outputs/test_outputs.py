@@ -238,7 +238,7 @@ def test_a_page_without_rows_deletes_its_old_rows_and_a_failed_page_does_not(
     api.finish(emptied, record_count=0)
     api.fail(failed, "http_5xx")
 
-    assert swarm("results", "-o", output).code == 0
+    assert swarm("results", "-o", output).code == 4
 
     with sqlite3.connect(output) if database == "sqlite" else psycopg.connect(output) as connection:
         assert connection.execute("SELECT title FROM pages").fetchall() == [("two",)]
@@ -266,7 +266,7 @@ def test_an_empty_run_may_replace_an_empty_file(swarm: Swarm, api: FakeApi, name
     swarm("submit", "http://site/0", "--each", "li", "-e", "title=::text")
     api.finish(next(iter(api.tasks)), record_count=0)
 
-    assert [swarm("results", "-o", name).code for _ in range(2)] == [0, 0]
+    assert [swarm("results", "-o", name).code for _ in range(2)] == [4, 4]
 
 
 @pytest.mark.slow

@@ -12,7 +12,7 @@ from swarm.api.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.reports.builder import ReportBuilder
 from swarm.crawler.reports.status import report_status
-from swarm.crawler.reports.verdict import raise_for_report
+from swarm.crawler.reports.verdict import raise_for_crawl
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.model import Status
@@ -126,7 +126,7 @@ def test_a_job_without_pages_raises_its_failure_instead_of_a_dead_link():
     builder.add(fail(start))
 
     with pytest.raises(SwarmError, match="no page could be fetched: 1 page failed: http_5xx"):
-        raise_for_report(builder.build(), strict=False)
+        raise_for_crawl(builder.build(), strict=False)
 
 
 @pytest.mark.parametrize(("path", "severity"), [("p/1?add-to-cart=5", "note"), ("p/delete", "gap")])

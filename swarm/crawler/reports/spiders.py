@@ -1,0 +1,56 @@
+"""The report on a spider's run. Its job also has the requests of earlier runs, so the report uses the run's totals."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from http import HTTPStatus
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from swarm.crawler.reports import catalog
+from swarm.crawler.reports.failures import BROKEN_LINK_STATUSES, PageFailure
+from swarm.formatting.counts import number_of
+from swarm.jobs.remedies import build_remedy
+from swarm.jobs.report import JobFinding, JobReport, Severity
+from swarm.model import Reason
+
+if TYPE_CHECKING:
+    from swarm.crawler.spiders.bridge import Finish, Totals
+    from swarm.wire import JobView
+
+
+def report_spider(job: JobView, totals: Totals, finish: Finish) -> JobReport:
+    """Report on the requests without a response, the responses that the spider ignored, and its exceptions."""
+    findings = [*_list_failures(totals), *_list_ignored(totals, finish)]
+    count, example = finish.errors
+    if count:
+        findings.append(catalog.SPIDER_ERRORS.create(count, example))
+    has_only_failures = bool(totals.failures) and not totals.responses
+    return JobReport(job=job, findings=tuple(findings), pages=totals.responses, has_only_failures=has_only_failures)
+
+
+def _list_failures(totals: Totals) -> Iterator[JobFinding]:
+    for reason, count in totals.failures.most_common():
+        url, detail = totals.examples[reason]
+        failure = PageFailure.read(url, reason, detail)
+        is_skipped = reason == Reason.ROBOTS
+        yield JobFinding(
+            code=reason,
+            severity=Severity.NOTE if is_skipped else Severity.GAP,
+            count=count,
+            message=f"{number_of(count, 'request')} {'skipped' if is_skipped else 'failed'}: {reason}",
+            example=failure.example,
+            remedy=build_remedy(failure.advice),
+            source="failure",
+        )
+
+
+def _list_ignored(totals: Totals, finish: Finish) -> Iterator[JobFinding]:
+    examples = {status: url for url, status in totals.error_statuses.items()}
+    for status, count in finish.ignored.items():
+        finding = catalog.IGNORED_RESPONSES.create(count, examples.get(status, ""), status=status)
+        # Without any item, the missing page may be the start URL.
+        if finish.has_items and status in (*BROKEN_LINK_STATUSES, HTTPStatus.GONE):
+            finding = replace(finding, severity=Severity.NOTE, remedy=(), source="failure")
+        yield finding
