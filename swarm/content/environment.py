@@ -45,6 +45,17 @@ THREAD_VARIABLES: Final = (
     "RAYON_NUM_THREADS",
     "POLARS_MAX_THREADS",
 )
+#: These libraries otherwise try to report their use, or to look for updates. A closed network would make that a gap.
+TELEMETRY_VARIABLES: Final = {
+    "ANONYMIZED_TELEMETRY": "False",  # Chroma
+    "DO_NOT_TRACK": "true",  # a convention of several libraries
+    "HAYSTACK_TELEMETRY_ENABLED": "False",
+    "HF_HUB_DISABLE_TELEMETRY": "1",
+    "MLFLOW_DISABLE_TELEMETRY": "true",
+    "NO_ALBUMENTATIONS_UPDATE": "1",
+    "ORT_DISABLE_TELEMETRY": "1",  # ONNX Runtime
+    "SCARF_NO_ANALYTICS": "true",
+}
 #: Workers set their own.
 MACHINE_VARIABLES: Final = frozenset({"HOME", "PATH", "PWD", "TMPDIR", GPU_VARIABLE, *THREAD_VARIABLES})
 #: The directories of a worker's own programs.

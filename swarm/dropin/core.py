@@ -100,7 +100,7 @@ class Core:
         is_serial = processes.max_workers == 1
         if options.resumes and runs.has_calls and not is_serial:
             placement = follow_earlier_run(placement, is_own=runs.is_own)
-        router = _create_router(placement, is_serial=is_serial)
+        router = _create_router(placement, is_serial=is_serial, accepts_gaps=options.accepts_gaps)
         placement = router.placement
         if options.places and not LAUNCH.is_local:
             open_hub(options)  # its hosts get ready meanwhile
@@ -431,10 +431,10 @@ def _omit_display_lock(processes: Processes) -> Processes:
     return processes
 
 
-def _create_router(placement: Placement, *, is_serial: bool) -> Router:
+def _create_router(placement: Placement, *, is_serial: bool, accepts_gaps: bool) -> Router:
     """Keep a pool of one process here if that is allowed, because its calls may build on each other."""
     if not (is_serial and placement.falls_back):
-        return Router(placement)
+        return Router(placement, accepts_gaps=accepts_gaps)
     router = Router(Placement.HERE)
     if placement.starts_here:
         router.record("The pool", ONE_PROCESS, is_explained=False)

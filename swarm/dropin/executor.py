@@ -38,7 +38,8 @@ class ProcessPoolExecutor(process.ProcessPoolExecutor):
     environment variables to send, ``read``, the paths that calls may only read, ``files``, those that they may also
     write, ``resume``, which reuses the previous run's results, ``trust_results``, which unpickles results and uses
     only trusted workers, ``with_local``, which is True for ``--with-local`` and False for ``--no-local``, ``on``, the
-    hosts or commands on which to start workers, and ``grant``, what their sandboxes may use.
+    hosts or commands on which to start workers, ``grant``, what their sandboxes may use, and ``accept_gaps``, which
+    uses a worker's result even if the call has missed a file, a variable or the network.
 
     Example:
         ::

@@ -30,7 +30,7 @@ NOTICES: Final = Notices(
 
 def warn_of_divided_chunk(function: str) -> None:
     NOTICES.add(
-        f"Results may differ: calls of {function}() have run twice, first on a worker that is not isolated, "
+        f"Calls of {function}() have run twice, first on a worker that is not isolated, "
         "because one may have changed an object that its chunk shares.\n"
         "To keep each chunk in one process, pass a chunksize."
     )

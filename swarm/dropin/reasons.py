@@ -30,7 +30,8 @@ class Obstacle(NamedTuple):
         is_repaired: Workers may try again at once.
         is_conflict: It counts only while the own lane runs calls too.
         spoils_others: The function's other attempts cannot be relied on either.
-        loses_output: If the attempt is kept, the run is incomplete.
+        is_doubt: It is only a suspicion, so a call that cannot move keeps its result.
+        loses_output: A file of the attempt has not reached this machine.
         options: The words for ``swarm python --on`` that remove it.
         needs_trust: ``swarm hosts add`` removes it.
         may_disclose: Its options send a withheld file, and name all other paths that calls then need.
@@ -43,6 +44,7 @@ class Obstacle(NamedTuple):
     is_repaired: bool = False
     is_conflict: bool = False
     spoils_others: bool = False
+    is_doubt: bool = False
     loses_output: bool = False
     options: tuple[str, ...] = ()
     needs_trust: bool = False
@@ -62,10 +64,15 @@ class Obstacle(NamedTuple):
         """The clause without the details on its further lines."""
         return self.clause.partition("\n")[0].removesuffix(", such as:").removesuffix(":")
 
+    @property
+    def details(self) -> str:
+        """The clause as the end of a sentence, followed by the remedy."""
+        ending = "" if "\n" in self.cause else "."
+        return f"{self.clause}{ending}\n{self.remedy}".rstrip()
+
     def explain(self, subject: str) -> str:
         """Return the notice for a subject such as "A call of f()"."""
-        ending = "" if "\n" in self.cause else "."
-        return f"{subject} runs on this machine, because {self.clause}{ending}\n{self.remedy}".rstrip()
+        return f"{subject} runs on this machine, because {self.details}"
 
 
 #: The call runs here, and there is nothing to tell the user.
@@ -106,7 +113,9 @@ QUEUE: Final = Obstacle(USED, "a queue", _USE_RESULTS)
 LOCK: Final = Obstacle(USED, "a lock", _USE_RESULTS)
 SHARED_MEMORY: Final = Obstacle(USED, "shared memory", _USE_RESULTS)
 OPEN_FILE: Final = Obstacle(USED, "an open file or socket", "Open it in the call.")
-PYTHON_OPTION: Final = Obstacle(USED, "an option of Python that workers lack ({})", "Run the program without it.")
+PYTHON_OPTION: Final = Obstacle(
+    USED, "an option of Python that workers lack ({})", "Run the program without it.", is_doubt=True
+)
 MACHINE_VARIABLE: Final = Obstacle(
     USED,
     "a variable that the program has changed, but that workers set themselves ({})",
@@ -118,19 +127,17 @@ OWN_SOURCE: Final = Obstacle(
     "inspect.getsource(), but workers lack the source of the main module",
     "Move the inspected code into a module.",
 )
-PROCESS_NAME: Final = Obstacle(
-    USED,
-    "multiprocess.current_process(), which is the same in all processes of workers",
-    "Pass each call a number instead.",
-)
+PROCESS_NAME: Final = Obstacle(USED, "{}, which does not number workers' processes", "Pass each call a number instead.")
+SEEDED_GENERATOR: Final = Obstacle(USED, "a generator whose seed workers do not get ({})", "Give each call a seed.")
+ENCODING: Final = Obstacle(USED, "another default encoding than UTF-8 ({})", "Set PYTHONUTF8=1.")
 EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})", "Start the program again.")
 UNSENT_MODULE: Final = Obstacle(
     USED, "a module that is not sent ({})", "To see why, and how to send it, use: swarm python --dry-run"
 )
-UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})")
+UNCHECKED_CODE: Final = Obstacle(USED, "code that cannot be checked ({})", is_doubt=True)
 SINGLE_PROCESS: Final = Obstacle(USED, "one process, which keeps state between calls ({})", _USE_ARGUMENT)
 FILLED_CACHE: Final = Obstacle(
-    USED, "cached results that workers lack ({0})", "Call {0}.cache_clear() before creating the pool."
+    USED, "cached results that workers lack ({0})", "Call {0}.cache_clear() before creating the pool.", is_doubt=True
 )
 ARRAY_VIEW: Final = Obstacle(
     USED,
@@ -175,11 +182,14 @@ REDUCER: Final = Obstacle(
 )
 SIGNAL_HANDLER: Final = Obstacle(USED, "a signal handler that cannot be sent ({})", _USE_INITIALIZER)
 LIBRARY_OPTION: Final = Obstacle(USED, "an option of {} that cannot be sent ({})", _USE_INITIALIZER)
-UNCOMPARED_SETTING: Final = Obstacle(USED, "a setting that cannot be compared with its default ({})", _USE_INITIALIZER)
+UNCOMPARED_SETTING: Final = Obstacle(
+    USED, "a setting that cannot be compared with its default ({})", _USE_INITIALIZER, is_doubt=True
+)
 DIVERGING_SETTING: Final = Obstacle(
-    USED, "a setting that new interpreters may have with another value ({})", _USE_INITIALIZER
+    USED, "a setting that new interpreters may have with another value ({})", _USE_INITIALIZER, is_doubt=True
 )
 UNSENDABLE_SETTING: Final = Obstacle(USED, "a setting that cannot be sent ({})", _USE_INITIALIZER)
+SETTER: Final = Obstacle(USED, "a setter whose effect cannot be sent ({})", "Call it in the pool's initializer.")
 SECRET_SETTING: Final = Obstacle(USED, "a setting that may be secret ({})", _USE_VARIABLE)
 REGISTRATION: Final = Obstacle(
     USED, "a registration that cannot be sent ({})", "Register it in the pool's initializer."
@@ -213,7 +223,8 @@ LOKY_INITIALIZER: Final = Obstacle(
 NETWORK: Final = Obstacle(
     Kind.NETWORK,
     "it needs the network{}",
-    "To let workers help, their owners can start them with --grant network. With --on, add that option yourself.",
+    "If calls work without it, add --accept-gaps, or accept_gaps=True.\n"
+    "Otherwise, workers' owners can start them with --grant network. With --on, add that option yourself.",
     options=("--grant", "network"),
 )
 LOCAL_SERVER: Final = Obstacle(
@@ -253,7 +264,6 @@ ABSOLUTE_PATH: Final = Obstacle(Kind.RELOCATED, "it needs a host with a sandbox:
 WRITTEN_BYTECODE: Final = Obstacle(
     Kind.BYTECODE, "it wrote bytecode, which stays on its worker:\n  {}", loses_output=True
 )
-EARLIER_GAP: Final = Obstacle(None, "it may use what an earlier call with a gap has left in its process")
 OTHER_COPY: Final = Obstacle(
     Kind.PATH, "it used its host's own copy of a path, which differs from yours:\n  {}", _USE_SHARED_DISK
 )
@@ -267,7 +277,7 @@ NEEDLESS_STOPS: Final = Obstacle(
 HOST_OUTPUT: Final = Obstacle(
     Kind.WRITTEN, "it tried to write on its host's own disk, in:\n  {}", _USE_SHARED_DISK, loses_output=True
 )
-INCOMPLETE_RECORD: Final = Obstacle(Kind.UNOBSERVED, "it could not be observed completely:\n\t{}")
+INCOMPLETE_RECORD: Final = Obstacle(Kind.UNOBSERVED, "it could not be observed completely:\n\t{}", is_doubt=True)
 WITHHELD_VARIABLE: Final = Obstacle(
     "withheld", "it needs the variable {}", VARIABLE_HINT, is_final=True, options=("--env", "{}")
 )
@@ -284,7 +294,10 @@ MISSING_LOCALE: Final = Obstacle(
     f"start the program with LC_ALL={DEFAULT_LOCALE}.",
 )
 MISSING_PACKAGE: Final = Obstacle("package", "it uses {}, which workers cannot install", is_final=True)
-PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks")
+UNSENT_PACKAGE: Final = Obstacle(
+    "package", "it ran without packages that you have:\n  {}", "Run the program again, to send those that can be."
+)
+PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks", is_doubt=True)
 NO_ROOM: Final = Obstacle(
     "room", "no worker has room for it:\n\t{}", "Share fewer files, or raise the workers' --max-disk."
 )
@@ -309,6 +322,7 @@ TEMPORARY_LEFTOVER: Final = Obstacle(
     TEMPORARY_RESULT.kind,
     "it left a temporary file on its worker:\n  {}",
     f"Remove it in the call if it is not an output. {TEMPORARY_RESULT.remedy}",
+    is_doubt=True,
 )
 CHANGED_ARGUMENT: Final = Obstacle(
     "argument",

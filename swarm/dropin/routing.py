@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import atexit
 import collections
+import os
+import sys
 import threading
 from typing import Final
 
@@ -12,13 +15,16 @@ from swarm.dropin.counts import POOLS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.placement import Placement
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
-from swarm.errors import ConfigurationError
+from swarm.errors import ConfigurationError, GapError
+from swarm.formatting import shell
 from swarm.formatting.counts import number_of
 
 #: Workers stop getting a function once they have failed it in the same way this often.
 MAX_STRIKES: Final = 3
 #: A private file usually concerns only some calls, so such failures must exceed the workers' results by this many.
 _MAX_EXCESS_REFUSALS: Final = 10
+_ACCEPT_OPTION: Final = "--accept-gaps"
+_ACCEPT_HINT: Final = f"If that is harmless, add {_ACCEPT_OPTION}, or accept_gaps=True."
 
 
 class Router:
@@ -26,21 +32,23 @@ class Router:
 
     Args:
         placement: The lanes that the user allows.
+        accepts_gaps: The user has passed ``--accept-gaps``.
 
     Attributes:
         stopped: The functions that workers no longer get.
+        errors: The error for all further calls of a function that keeps having gaps, and cannot move.
         obstacle: The pool's first obstacle, with the subject that it has kept here.
     """
 
-    def __init__(self, placement: Placement) -> None:
+    def __init__(self, placement: Placement, *, accepts_gaps: bool = False) -> None:
         self.placement: Final = placement
+        self.accepts_gaps: Final = accepts_gaps
+        self.errors: Final[dict[str, GapError]] = {}
         self.stopped: Final[set[str]] = set()
         self.obstacle: tuple[str, Obstacle] | None = None
         self._spoiled: Final[set[str]] = set()
-        #: The warnings that wait for ``release_caveats``, or None once that has been called.
-        self._caveats: dict[str, None] | None = {}
         self._lock: Final = threading.RLock()
-        self._strikes: Final[collections.Counter[tuple[str, str]]] = collections.Counter()
+        self._strikes: Final[collections.Counter[tuple[str, str | None]]] = collections.Counter()
 
     def admits(self, call: Call) -> bool:
         """Return whether workers may have a call."""
@@ -58,27 +66,38 @@ class Router:
         return function in self._spoiled or (self.placement.falls_back and function in POOLS.differing)
 
     def refuse(self, obstacle: Obstacle) -> None:
-        """Stop the sending of globals with which workers could give other results. If calls cannot move, only warn."""
+        """Stop the sending of globals with which workers could give other results."""
         if self.placement.falls_back:
             raise NeedsThisMachine(obstacle)
-        self.add_caveat(f"the pool uses {obstacle.cause}.", obstacle.remedy)
+        if error := self.reject("the program", obstacle):
+            raise error
 
-    def add_caveat(self, difference: str, remedy: str = "") -> None:
-        """Warn of a difference that matters only if a worker's result counts. All calls may yet run here."""
-        message = f"Results may differ: {difference}\n{remedy}".rstrip()
-        with self._lock:
-            if self._caveats is not None:
-                self._caveats[message] = None
-                return
-        NOTICES.add(message)
+    def weigh(self, gap: Obstacle | None) -> Obstacle | None:
+        """Return what remains of a gap after ``--accept-gaps``. A lost output is still avoided, or else named."""
+        if gap is None or not self.accepts_gaps:
+            return gap
+        return gap._replace(is_doubt=True) if gap.loses_output else None
 
-    def release_caveats(self) -> None:
-        """Log the caveats, and any later ones at once."""
+    def reject(self, subject: str, obstacle: Obstacle | None) -> GapError | None:
+        """Return the error for a subject such as "f()" that cannot move, unless the workers' results count."""
+        if (gap := self.weigh(obstacle)) is None:
+            return None
+        if not gap.is_doubt:
+            return self.fail(subject, gap)
+        NOTICES.add(f"Results of {subject} are used, although {gap.details}", key=f"{subject} {gap.headline}")
+        return None
+
+    def fail(self, subject: str, gap: Obstacle) -> GapError:
+        """Return the error for a gap, and stop paying for a function that keeps having it."""
+        error = _build_error(subject, gap)
         with self._lock:
-            messages = self._caveats or {}
-            self._caveats = None
-        for message in messages:
-            NOTICES.add(message)
+            self._strikes[subject, gap.kind] += 1
+            strikes = self._strikes[subject, gap.kind]
+            if strikes >= _count_allowed_strikes(subject.removesuffix("()"), gap) and not self.placement.falls_back:
+                self.errors.setdefault(subject, error)
+        if strikes == 1:
+            atexit.register(_report_caught, f"{error}\n{error.hint}", f"{subject} {gap.kind}", os.getpid())
+        return error
 
     def record(self, subject: str, obstacle: Obstacle, *, is_explained: bool = True) -> None:
         """Remember an obstacle for the verdict. ``is_explained`` says that a notice describes it."""
@@ -88,7 +107,7 @@ class Router:
 
     def keep_pool(self, subject: str, error: BaseException) -> None:
         """Say why no later call can be sent, or raise the error if such calls may not run here."""
-        if isinstance(error, ConfigurationError) and not self.placement.falls_back:
+        if isinstance(error, GapError if self.placement.falls_back else ConfigurationError):
             raise error
         obstacle = reasons.describe_error(error)
         self.record(subject, obstacle)
@@ -127,6 +146,20 @@ class Router:
             NOTICES.add(obstacle.explain(subject), key=f"{function} stays for {obstacle.kind}")
         elif is_last:
             NOTICES.add(f"All further calls of {function}() run on this machine.")
+
+
+def _build_error(subject: str, gap: Obstacle) -> GapError:
+    """Name the option that removes a gap first. A permanent swarm does not let its users grant the network."""
+    has_option = gap.options and gap.kind != reasons.NETWORK.kind
+    verdict = f"needs {shell.join(gap.options)}" if has_option else "cannot use workers"
+    hints = [gap.remedy] if _ACCEPT_OPTION in gap.remedy else [gap.remedy, _ACCEPT_HINT]
+    return GapError(f"{subject} {verdict}, because {gap.clause}", hint="\n".join(hints).strip())
+
+
+def _report_caught(message: str, key: str, pid: int) -> None:
+    """Name a gap at exit, unless one has ended the program. The program may have ignored the exceptions."""
+    if pid == os.getpid() and not isinstance(getattr(sys, "last_value", None), GapError):
+        NOTICES.add(f"Calls have failed: {message}", key=key)
 
 
 def _count_allowed_strikes(function: str, obstacle: Obstacle) -> int:

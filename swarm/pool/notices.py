@@ -64,8 +64,6 @@ class Notices:
 
     def __init__(self, remedies: Mapping[Kind, str] | None = None) -> None:
         self._remedies: Final = remedies or {}
-        #: The kinds of differences that sharing each path would remove.
-        self.suggested_paths: Final[dict[str, set[Kind]]] = collections.defaultdict(set)
         #: Whether all hosts fetch files. Naming any path ends that, so advice must cover the others too.
         self.is_fetching = False
         #: The record for each set of hosts. A permanent swarm has None, because its workers may be others in each run.
@@ -150,8 +148,6 @@ class Notices:
         return f"it {_describe_action(kind)}\n  {escape_line(name)}", self._find_remedy(kind, escape_line(name))
 
     def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
-        if "{path}" in self._remedies.get(kind, "") and not _is_temporary(names[0]):
-            self.suggested_paths[shell.quote(choose_shared_path(names[0]))].add(kind)
         self.add(f"{format_list(f'{function}() {_describe_action(kind)}', names)}\n{self._find_remedy(kind, names[0])}")
 
     def _find_remedy(self, kind: Kind, name: str) -> str:

@@ -395,10 +395,10 @@ def test_options_reach_the_job_and_an_unset_variable_is_named(caller, lab):
 
 
 @pytest.mark.parametrize(("utf8_mode", "count"), [("0", 1), ("1", 0)])
-def test_another_default_encoding_is_named_once(caller, lab, utf8_mode, count):
+def test_another_default_encoding_keeps_calls_here(caller, lab, utf8_mode, count):
     source = "import multiprocessing; print([multiprocessing.Pool().apply(abs, [-1]) for _ in range(2)])"
     messages, _ = caller.compare("-c", source, LC_ALL="C", PYTHONUTF8=utf8_mode)
-    assert messages.count("open() uses ascii in this program") == count
+    assert messages.count("(ascii)") == count
 
 
 def test_the_globals_of_an_ignored_module_stay_here(caller, lab):

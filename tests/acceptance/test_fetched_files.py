@@ -127,8 +127,8 @@ def test_a_conda_environment_may_be_inside_the_project(caller, command, is_compl
 
     done = caller.run_swarm("--on", "box", "--no-local", "tool.py", command, files=files)
 
-    assert done.stdout == "b'mercator'\n", done.stderr
-    assert ("Results" not in done.stderr) is is_complete, done.stderr
+    assert done.stdout == ("b'mercator'\n" if is_complete else ""), done.stderr
+    assert ("--accept-gaps" not in done.stderr) is is_complete, done.stderr
 
 
 def test_resuming_compares_fetched_files_and_restores_outputs(caller):
@@ -189,9 +189,8 @@ with multiprocessing.Pool() as pool:
 def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, path):
     done = caller.run_swarm(*options, "--no-local", "reader.py", path, files={"reader.py": READER, path: "private"})
 
-    assert done.stdout == "b''\n", done.stderr
+    assert (done.returncode, done.stdout) == (1, ""), done.stderr
     assert path in done.stderr
-    assert ("swarm hosts add other" in done.stderr) == ("other" in options)
 
 
 def test_a_sandbox_without_a_network_has_the_public_certificates(caller):
@@ -220,8 +219,9 @@ def show(name):
 os.mkdir("out")
 with multiprocessing.Pool() as pool:
     pool.apply(show, ["data"])
-    print(pool.map(step, range(2), 2), pool.apply(locate, ["data"]))
-    pool.apply(py_compile.compile, ["words.py"])
+    pool.map_async(step, range(2), 2).wait()
+    pool.apply_async(locate, ["data"]).wait()
+    pool.apply_async(py_compile.compile, ["words.py"]).wait()
 """
 
 
@@ -329,9 +329,11 @@ def read(path):
 
 home = pathlib.Path.home()
 with multiprocessing.Pool() as pool:
-    print(sorted(pool.apply(os.listdir, [home])) == sorted(os.listdir(home)), pool.apply(read, [home / ".style"]))
+    is_listed = sorted(pool.apply(os.listdir, [home])) == sorted(os.listdir(home))
+    (result := pool.apply_async(read, [home / ".style"])).wait()
+    print(is_listed, result.successful())
 with multiprocessing.Pool() as pool:
-    pool.apply(os.path.exists, ["out/.env"])
+    pool.apply_async(os.path.exists, ["out/.env"]).wait()
 """
 
 
@@ -342,7 +344,7 @@ def test_hidden_files_in_the_home_are_listed_and_using_one_or_a_dotenv_file_is_a
     done = caller.run_swarm("--on", "box", "--no-local", "omitted.py", files=files)
 
     notices = " ".join(done.stderr.split())
-    assert done.stdout == "True None\n", done.stderr
+    assert done.stdout == "True False\n", done.stderr
     assert ".env: it may have credentials" in notices
     assert "/.style: it is hidden" in notices
     assert f"--files . --files {caller.variables['HOME']}/.style" in notices

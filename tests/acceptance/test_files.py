@@ -89,14 +89,17 @@ def test_random_operations_survive_a_killed_worker(caller, lab):
     assert (output, read_files(caller.directory, "data", "results")) == expected, process.stderr.read()
 
 
-def test_without_the_option_the_warnings_name_it(caller, lab):
-    source = POOL + "pool.apply(lambda: (os.path.exists('data/a b.txt'), os.system('mkdir results; date >results/x')))"
-    source += "\npool.apply(lambda: open('venv/out.txt', 'w'))"
-    messages = caller.run_swarm("--no-local", "-c", source).stderr
-    assert "--read data" in messages
-    assert "--read venv" not in messages
-    assert "--read data --files results --files venv" in messages
-    assert "--files results" in messages
+@pytest.mark.parametrize(
+    ("call", "option"),
+    [
+        ("os.path.exists('data/a b.txt')", "--read data"),
+        ("os.system('mkdir results; date >results/x')", "--files results"),
+        ("open('venv/out.txt', 'w')", "--files venv"),
+    ],
+)
+def test_without_the_option_the_error_names_it(caller, lab, call, option):
+    done = caller.run_swarm("--no-local", "-c", f"{POOL}pool.apply(lambda: {call})")
+    assert (done.returncode, f"needs {option}," in done.stderr) == (1, True), done.stderr
     assert not (caller.directory / "results").exists()
 
 
@@ -134,7 +137,7 @@ def test_the_files_of_the_worker_stay_hidden(caller, lab):
     (caller.directory / "linked").symlink_to(granted / "mine")
     names = ["linked/shown", "linked/.hidden", f"{granted}/model.txt", f"{granted}/exit/diary.txt", "state.py"]
     source = POOL + f"print(pool.map(os.path.exists, {names}))\npool.apply(os.mkdir, ['linked/new'])"
-    done = caller.run_swarm("--no-local", "--files", "linked", "-c", source)
+    done = caller.run_swarm("--no-local", "--accept-gaps", "--files", "linked", "-c", source)
     assert done.stdout == "[True, False, True, False, False]\n", done.stderr
     assert (granted / "mine/new").is_dir()
 
@@ -180,7 +183,9 @@ pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
 pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
 pool.map(os.system, ["test -e data/equal || echo done >data/equal"] * 2)
 """
-    done = caller.run_swarm("--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
+    done = caller.run_swarm(
+        "--no-local", "--accept-gaps", "--files", "data", "--files", "data/.named", "-c", POOL + source
+    )
     files = read_files(caller.directory, "data", "results")
     assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
     assert (caller.directory / "data/private").stat().st_mode & 0o777 == 0o600
@@ -211,7 +216,7 @@ pool.map(subprocess.check_call, [["sh", "-c", text, "results/" + name] for name,
 pool.apply(os.makedirs, ["results/private", 0o700])
 pool.apply(os.remove, ["data/a b.txt"])
 """
-    done = caller.run_swarm("--no-local", "--read", "data", "--files", "results", "-c", POOL + source)
+    done = caller.run_swarm("--no-local", "--accept-gaps", "--read", "data", "--files", "results", "-c", POOL + source)
     assert done.returncode == 0, done.stderr
     files = read_files(caller.directory, "data", "results")
     kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
@@ -236,7 +241,7 @@ for name in ("batch/rows", "plain"):
 steps = ["sleep 0.1; mkdir archive; mv results/batch archive", "date >log", "rm results/plain"]
 pool.map(os.system, steps, 3)
 """
-    done = caller.run_swarm("--no-local", "--files", "results", "-c", POOL + source)
+    done = caller.run_swarm("--no-local", "--accept-gaps", "--files", "results", "-c", POOL + source)
     files = read_files(caller.directory, "data", "results")
     assert (files["results/batch/rows"], "results/plain" in files) == (b"batch/rows\n", False), done.stderr
 
@@ -249,7 +254,7 @@ pool.apply(os.system, ["tar cf packed.tar data"])
 os.remove("data/größe.txt")
 shutil.rmtree("data/inbox")
 """
-    messages = caller.run_swarm("--no-local", "--read", "data", "-c", POOL + source).stderr
+    messages = caller.run_swarm("--no-local", "--accept-gaps", "--read", "data", "-c", POOL + source).stderr
     assert "had not arrived:\n  data/größe.txt\n  data/inbox/deep/c\n" in messages
     kept = caller.directory / messages.split()[-1].removeprefix("~/")
     assert Path(f"{kept}/replaced{caller.directory}/data/inbox/deep/c").read_text() == "mail"

@@ -55,17 +55,43 @@ def test_a_stopped_call_has_its_effect_once_wherever_it_then_runs(caller):
         assert sorted((caller.directory / name).read_text().splitlines()) == sorted(map(line.format, range(int(count))))
     assert "SORT_KEY" in done.stderr
     assert "probe() runs on this machine" not in done.stderr
-    assert "may be wrong" not in done.stderr
 
 
-def test_the_summary_names_the_calls_that_cannot_move(caller):
-    source = f"{PROGRAM}    pool.apply(probe, [0]), pool.map(sort, [1, 2]), print(pool.apply(os.getenv, ['PWD']))"
+def test_a_call_that_cannot_move_fails_before_its_effect(caller):
+    source = f"{PROGRAM}    pool.apply(probe, [0]), print(pool.apply(os.getenv, ['PWD'])), pool.map(sort, [1, 2])"
 
     done = caller.run_swarm("--on", HOST, "--no-local", "main.py", files={"main.py": source})
 
-    assert (done.returncode, done.stdout) == (0, f"{caller.directory}\n")
-    summary = done.stderr.partition("Results may be wrong.")[2].splitlines()
-    assert [line for line in summary if "main." in line] == ["  main.sort(1): SORT_KEY", "  main.sort(2): SORT_KEY"]
+    assert (done.returncode, done.stdout) == (1, f"{caller.directory}\n")
+    assert done.stderr.count("sort() needs --env SORT_KEY") == 1
+    assert (caller.directory / "probed").read_text() == "0\n"
+    assert not (caller.directory / "sorted").exists()
+
+
+def test_a_gap_after_a_lasting_effect_fails_its_call(caller):
+    source = """
+        import multiprocessing, os, time
+        from swarm.errors import GapError
+
+        def sort(parent):
+            if os.getppid() == parent:
+                time.sleep(0.3)
+                return "here"
+            os.system("echo once >> effects")
+            return os.popen("echo $SORT_KEY").read()
+
+        with multiprocessing.Pool(2) as pool:
+            try:
+                while True:
+                    assert set(pool.map(sort, [os.getpid()] * 4, 1)) == {"here"}
+            except GapError:
+                print("failed")
+    """
+
+    done = caller.run_swarm("--on", HOST, "main.py", files={"main.py": source})
+
+    assert (done.returncode, done.stdout) == (0, "failed\n"), done.stderr
+    assert done.stderr.count("sort() needs --env SORT_KEY") == 1
 
 
 def test_a_host_that_forbids_the_supervisor_works_and_says_so_once(caller):

@@ -105,12 +105,11 @@ with multiprocessing.Pool(2) as pool:
     print(pool.map(has_variable, [1, "self"]), pool.map(look, range({len(links)})))
 """
 
-    done = caller.run_swarm("--no-local", "-c", source, LD_BIND_NOW="1", **variables)
+    done = caller.run_swarm("--no-local", "--accept-gaps", "-c", source, LD_BIND_NOW="1", **variables)
 
     assert done.stdout.startswith("[False, True] [("), done.stderr  # the first process is bubblewrap's
     assert "diary.txt" not in done.stdout
     assert "work-" not in done.stdout
-    assert "looked for files that only this machine has" in done.stderr
 
 
 def test_calls_that_need_what_a_user_has_added_to_an_environment_run_here(caller, lab):

@@ -26,7 +26,7 @@ def observe(caller, body, *options, calls=1):
     source = PROGRAM.format(body=textwrap.indent(textwrap.dedent(body), "    "), calls=calls)
     write_files(caller.directory, {"observed/main.py": source})
     with caller.record_jobs() as jobs:
-        done = caller.run_swarm("--no-local", *options, "observed/main.py")
+        done = caller.run_swarm("--no-local", "--accept-gaps", *options, "observed/main.py")
     assert done.returncode == 0, done.stderr
     (job,) = jobs
     results = sorted(caller.client.results(job), key=lambda result: result.task)
@@ -66,7 +66,6 @@ def test_hosts_and_ports_that_a_call_cannot_reach_are_reported(caller, lab):
     ]
     assert list_names(report, Kind.NETWORK) == hosts
     assert done.stdout == "ConnectionRefusedError\n"
-    assert "it needs the network (data.invalid)" in done.stderr
 
 
 def test_what_needs_no_network_is_not_reported(caller, lab):
@@ -127,8 +126,7 @@ def test_later_reports_repeat_what_the_process_has_lacked(caller, lab):
     assert set(second.observations) < set(first.observations)
     assert [name[-1] for _, name in last.observations[:11]] == [*"y" * 10, "x"]
     assert not last.is_partial
-    assert done.stderr.count("call() looked for files that only this machine has") == 1
-    assert "The run is incomplete." in done.stderr
+    assert done.stderr.count("--files left.txt") == 1  # a lost output is named even if gaps are accepted
 
 
 def test_the_client_takes_back_a_task_that_no_worker_has_started(caller, lab):

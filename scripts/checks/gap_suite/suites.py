@@ -18,8 +18,8 @@ class Mode(enum.StrEnum):
 class Verdict(enum.StrEnum):
     HELPED = "equal, helped"
     MOVED = "equal, ran here"
-    NOTICED = "differs with a notice"
-    SILENT = "differs silently"
+    REFUSED = "raises GapError"
+    DIFFERENT = "differs"
     RAISED = "raises"
     FALSE_GAP = "false gap"
     WRONG_ADVICE = "wrong advice"
@@ -60,21 +60,21 @@ class Outcome:
 
 
 _EQUAL = (Verdict.HELPED, Verdict.MOVED)
-_NOT_SILENT = (*_EQUAL, Verdict.NOTICED)
+_NOT_WRONG = (*_EQUAL, Verdict.REFUSED)
 _TOOLS = ("--read", "tools")
 _FILES = ("--read", "data", "--files", "out")
 _SOME_FILES = ("--read", "inputs", "--read", "data/0.fa", "--files", "out/shell_variables")
 _NEED_SOME_FILES = ("unshared_output", "missed_index", "shell_variables")
 SUITES = {
     "compiled": (
-        Configuration("shared", (*_TOOLS, *_FILES, "--files", "inbox", "--read", "run"), _NOT_SILENT),
-        Configuration("unshared", _TOOLS, _NOT_SILENT, uses_tmp=True),
+        Configuration("shared", (*_TOOLS, *_FILES, "--files", "inbox", "--read", "run"), _NOT_WRONG),
+        Configuration("unshared", _TOOLS, _NOT_WRONG, uses_tmp=True),
     ),
     "ordinary": (Configuration("shared", _FILES, (Verdict.HELPED,)),),
     "cases": (
         Configuration("unshared", (), _EQUAL, omitted=_NEED_SOME_FILES),
         Configuration("shared", _SOME_FILES, _EQUAL, only=_NEED_SOME_FILES),
-        Configuration("no-local", ("--no-local",), _NOT_SILENT, only=("unshared_glob",)),
+        Configuration("no-local", ("--no-local",), _NOT_WRONG, only=("unshared_glob",)),
     ),
 }
 #: If these checks run on the caller, a notice must suggest sharing their directory.
@@ -101,9 +101,9 @@ def judge(outcome: Outcome, expected: Outcome, configuration: Configuration, std
     notices = _ROUTINE.sub("", stderr)
     is_named = any(re.search(rf"\b{re.escape(name)}\(", notices) for name in (outcome.name, *outcome.functions))
     if outcome.value.startswith("raised "):
-        return Verdict.RAISED
+        return Verdict.REFUSED if outcome.value.startswith("raised GapError") else Verdict.RAISED
     if list_differences(outcome, expected):
-        return Verdict.NOTICED if is_named else Verdict.SILENT
+        return Verdict.DIFFERENT
     if not outcome.helped:
         return _judge_unhelped(outcome, configuration)
     if Verdict.MOVED not in configuration.accepted and (is_named or outcome.discarded):

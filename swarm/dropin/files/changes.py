@@ -158,13 +158,6 @@ class Changes:
     def find_destroyed(self, basis: Basis) -> str | None:
         return next((change.entry.path for change in self.allowed if change.entry.basis is basis), None)
 
-    def find_removed(self, *, with_moved: bool) -> str | None:
-        """Return a file that the call has deleted or emptied. It counts as moved if an output has its content."""
-        files = (one for one in self.allowed if one.entry.action is Action.FILE and not with_moved)
-        kept = {None, digest_pieces(()), *(digest_pieces(one.read()) for one in files)}
-        entries = (one.entry for one in self.allowed)
-        return next((entry.path for entry in entries if entry.is_removal and entry.old_digest not in kept), None)
-
     def find_updated(self) -> str | None:
         """Return a file that the call has both read and replaced, unless it is an added host's call's own input."""
         for entry in (change.entry for change in self.allowed):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
@@ -24,6 +25,9 @@ from swarm.functions.distributions import Distribution
 
 if TYPE_CHECKING:
     from swarm.dropin.job.swarms import OtherMachines
+
+#: These change only speed or diagnostics, as ``torch.set_num_threads()`` and ``urllib3.disable_warnings()`` do.
+_HARMLESS_SETTER: Final = re.compile(r"(?i)thread|log|warn|verbos|progress|start_method|proctitle")
 
 
 class Libraries:
@@ -137,10 +141,9 @@ class Libraries:
         is_missing = has_run and not is_seen
         if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
             self._router.refuse(reasons.REGISTRATION.about(site.target))
-        elif site.is_setter and is_missing:
-            self._router.add_caveat(
-                f"workers lack the effect of {site.target}().", "Call it in the pool's initializer."
-            )
+        elif site.is_setter and is_missing and not _HARMLESS_SETTER.search(site.target.path[-1]):
+            # If its source names variables, it may only have repeated their defaults.
+            self._router.refuse(reasons.SETTER.about(site.target)._replace(is_doubt=bool(site.variables)))
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:

@@ -25,7 +25,7 @@ from swarm.dropin.imitation.library_sites import OPTIONS, Variable, list_module_
 from swarm.dropin.imitation.sources import find_edited
 from swarm.dropin.imitation.uses import Action, get_namespace
 from swarm.dropin.keys.fingerprints import read_seeded_state
-from swarm.dropin.names import name_function, unwrap_partial
+from swarm.dropin.names import unwrap_partial
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.own_modules import is_own
 from swarm.dropin.pickles.snapshot import Global
@@ -44,7 +44,7 @@ _TIMER_SIGNALS: Final = (signal.SIGALRM, signal.SIGPROF, signal.SIGVTALRM)
 
 
 class Imitation:
-    """The state that workers need beside the globals. If they cannot have it, calls stay here, or get a warning.
+    """The state that workers need beside the globals. If they cannot have it, calls stay here, or fail.
 
     Args:
         state: The state whose layers are sent.
@@ -61,8 +61,8 @@ class Imitation:
         self._refuse: Final = pool.router.refuse
         self._libraries: Final = Libraries(program, swarm, name, pool.router)
         self._definitions: Final = Definitions(state, self._refuse)
-        #: The effects of the functions that have been called, in order, each with its name.
-        self._effects: Final[dict[object, tuple[str, Effects]]] = {}
+        #: The effects of the functions that have been called, in order.
+        self._effects: Final[dict[object, Effects]] = {}
         self._functions: Final[set[int]] = set()
         self._handlers: Final = dict(program.handlers)
         self._options: Final = dict(program.option_functions)
@@ -96,11 +96,9 @@ class Imitation:
         if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse(reasons.OWN_SOURCE)
         if "current_process" in self._state.names and self._pool.processes.is_dill:
-            self._refuse(reasons.PROCESS_NAME)
+            self._refuse(reasons.PROCESS_NAME.about("multiprocess.current_process()"))
         if "_identity" in self._state.names and "current_process" in self._state.names:
-            self._pool.router.add_caveat(
-                "the numbers in current_process()._identity are random on workers, and do not start at 1."
-            )
+            self._refuse(reasons.PROCESS_NAME.about("current_process()._identity"))
 
     def take_layers(self) -> Iterator[Layer]:
         """Yield the layers that must follow the globals. The bundle must have the modules of those.
@@ -151,20 +149,17 @@ class Imitation:
         for key, function in list(self._program.state.called.items()):
             if key in earlier:
                 continue
-            name = name_function(function)
             effects = Effects(function)
             unseeded = [] if effects.has_seed or initializer.has_seed else sorted(effects.draws & seeded)
             if self._pool.processes.max_workers == 1:
                 self._check_single_process(function, initializer, unseeded)
             else:
-                self._check_reads(name, effects, earlier)
+                self._check_reads(effects)
                 for module in unseeded:
-                    self._pool.router.add_caveat(
-                        f"{name}() draws from {module}, whose seed workers do not get.", "Give each call a seed."
-                    )
+                    self._refuse(reasons.SEEDED_GENERATOR.about(module))
             self._check_views(effects)
             self._swarm.has_state |= self._leaves_state(effects)
-            self._effects[key] = name, effects
+            self._effects[key] = effects
         if self._effects.keys() != earlier:
             self._check_main_block(initializer)
             self._check_options(initializer)
@@ -207,7 +202,7 @@ class Imitation:
                 module, path = use.locate(get_namespace(MAIN))
                 effects = Effects(get_namespace(module).get(path[0]) if path else None)
                 changed.update(effects.assigned, effects.changed, list_passed_changes(use, get_namespace(MAIN)))
-        for effects in (initializer, *(one for _, one in self._effects.values())):  # each process repeats these
+        for effects in (initializer, *self._effects.values()):  # each process repeats these
             changed -= effects.assigned | effects.changed
         for key in sorted(changed & self._state.values.keys()):
             is_imported = key.module != MAIN or key.name in script.names
@@ -219,7 +214,7 @@ class Imitation:
         script = self._program.script
         if script is None:
             return
-        functions = initializer.functions.union(*(one.functions for _, one in self._effects.values()))
+        functions = initializer.functions.union(*(one.functions for one in self._effects.values()))
         repeated = {function.__qualname__.partition(".")[0] for function in functions}
         for use in list_module_uses(MAIN):
             name = str(Variable(*use.locate(get_namespace(MAIN))))
@@ -228,18 +223,15 @@ class Imitation:
             if is_skipped and OPTIONS.match(name) and library_options.list_used([package], self._state.modules):
                 self._refuse(reasons.DIVERGING_SETTING.about(name))
 
-    def _check_reads(self, name: str, effects: Effects, sent: set[object]) -> None:
+    def _check_reads(self, effects: Effects) -> None:
         """Check for a global that another function's calls have assigned. Workers have other processes than those."""
-        for key, (assigner, other) in self._effects.items():
+        for other in self._effects.values():
             if names := other.assigned & effects.read - effects.assigned:
-                is_late = self._pool.placement is Placement.BOTH
-                if key in sent or not is_late:  # workers have run the assigner
-                    self._pool.router.add_caveat(
-                        f"{name}() reads {min(names)}, which only the processes that have run {assigner}() have set.",
-                        "Set it in the pool's initializer.",
-                    )
-                if is_late:
-                    self._refuse(reasons.ASSIGNED_GLOBAL.about(min(names)))
+                obstacle = reasons.ASSIGNED_GLOBAL.about(min(names))
+                if self._pool.placement is Placement.BOTH:
+                    self._refuse(obstacle)
+                elif error := self._pool.router.reject("the program", obstacle):  # the own lane has run no such call
+                    raise error
 
     def _list_changed(self) -> Iterator[Layer]:
         """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""

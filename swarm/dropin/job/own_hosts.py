@@ -103,10 +103,9 @@ class OwnHosts(OtherMachines):
         NOTICES.is_fetching = self._hub.check().are_all_added
         if not NOTICES.is_fetching:
             paths = paths[:1]  # all hosts get the layout, and the others must not learn the command line
-            if self.gaps is not None:
-                self.gaps.exclude_worker = self._exclude_others
-        elif self.gaps is not None:
-            self.gaps.may_share_temporary = offer.has_temporary_directory()
+            self._judge.exclude_worker = self._exclude_others
+        else:
+            self._judge.may_share_temporary = offer.has_temporary_directory()
         self.layout = msgspec.structs.replace(self.layout, offered=paths)
 
     def _exclude_others(self, result: Result, bundle: Bundle) -> bool:

@@ -57,7 +57,7 @@ def draft_group(
         needs_verdict = limit_s is not None or calls[-1].offset + 1 < shared.size
         data += pickle.dumps((len(shared.parts), needs_verdict, limit_s))
         limit_s = None
-    if calls and route.gaps is not None:
+    if calls and route.gaps is not None and route.gaps.may_stop:
         data += CLEARANCE_PREFIX + msgspec.json.encode(route.gaps.clearance)
     sources = [part.source for part in parts]
     layers = tuple(layer.source for layer in shipment.layers)

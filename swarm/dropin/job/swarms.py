@@ -75,7 +75,6 @@ _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
 _OWN_LABELS: Final = 4
 #: The list of all workers costs the root more than their count.
 _LISTING_INTERVAL_S: Final = 5.0
-_ENCODING_HINT: Final = "Pass encoding=... to it, or set PYTHONUTF8=1."
 
 
 class UnsuitableWorkers(ConfigurationError):
@@ -126,9 +125,8 @@ class OtherMachines(SharedSwarm):
         self.is_sharing = pool.placement is Placement.BOTH
         self._router: Final = pool.router
         self.are_isolated = False
-        self.gaps: Gaps | None = None
-        if pool.placement.falls_back:
-            self.gaps = Gaps(pool.router, self._is_isolated, is_private=bool(options.places))
+        self._judge: Final = Gaps(pool.router, self._is_isolated, is_private=bool(options.places))
+        self.gaps = self._judge if pool.placement.falls_back else None
         #: Whether each worker isolates its calls, by its address.
         self._isolation: Final[dict[str, bool]] = {}
         self._run: Run | None = None
@@ -220,7 +218,7 @@ class OtherMachines(SharedSwarm):
             layer.imported,
         )
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
-            self._router.add_caveat(f"open() uses {encoding} in this program, but UTF-8 on workers.", _ENCODING_HINT)
+            self._router.refuse(reasons.ENCODING.about(encoding))
 
     def _announce_withheld(self, names: set[str]) -> None:
         if names:
@@ -292,9 +290,8 @@ class OtherMachines(SharedSwarm):
             self.lacks_python = 0 < others.workers == isolated.workers
 
     def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport]) -> None:
-        if self.stragglers is not None or self.gaps is not None:
-            labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
-            self._record_isolation(support, count(labels=labels, trusted=self.job_options.trusted_only))
+        labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
+        self._record_isolation(support, count(labels=labels, trusted=self.job_options.trusted_only))
         self.size = self.max_running or max(1, sum(min(cores, self._limit or cores) for cores in support.cores))
         self.protected_calls = self.size + 1  # as in ProcessPoolExecutor
 
@@ -371,7 +368,7 @@ class OtherMachines(SharedSwarm):
             may_pickle=self.may_pickle,
             result_keys=self.result_keys,
             variables=self.variables,
-            gaps=self.gaps,
+            gaps=self._judge,
         )
 
     def keep_in_place(self, reason: Exception) -> bool:

@@ -346,9 +346,7 @@ class HelperLane(Lane):
         call.receiver.start()
         if not call.is_wanted:  # the scheduler then cancels it
             raise NeedsThisMachine
-        outcome = read()
-        self._pool.router.release_caveats()
-        return outcome
+        return read()
 
     def _stop(self, error: BaseException) -> None:
         """Stop using the workers, and give back the groups that they have not been sent."""

@@ -20,13 +20,13 @@ from swarm.dropin import reasons
 from swarm.dropin.calls import Call, SharedChunk
 from swarm.dropin.counts import WORK, count_progress
 from swarm.dropin.job.overdue import OverdueGroups, list_separators
-from swarm.dropin.job.shipment import Shipment, draft_group, summarize_calls
+from swarm.dropin.job.shipment import Shipment, draft_group
 from swarm.dropin.job.swarms import OtherMachines, ThisMachine
 from swarm.dropin.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.dropin.notices import NOTICES, warn_of_divided_chunk
 from swarm.dropin.pool import PoolSettings
 from swarm.dropin.reasons import NeedsThisMachine
-from swarm.dropin.receiving.returned_files import Author, get_summary
+from swarm.dropin.receiving.returned_files import Author
 from swarm.dropin.receiving.routes import Outcomes, PickledRoute, SentPickledRoute
 from swarm.dropin.resuming.records import TaskKey
 from swarm.errors import ConfigurationError
@@ -114,6 +114,8 @@ class JobLane(Lane):
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._swarm.gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
+        if error := self._router.errors.get(f"{group.name}()"):
+            raise error.with_traceback(None)
         with self._lock:
             attempts = _Attempts(group, finish)
             self._send(attempts)
@@ -191,17 +193,12 @@ class JobLane(Lane):
 
     def build_reader(self, call: Call, outcomes: Outcomes, index: int, *, is_reused: bool = False) -> Reader:
         author = Author(self._recorder.runs.history, call.id, call.map_key, is_reused, call.submitted_ns)
+        return functools.partial(outcomes.read, index, author, self._swarm.gaps)
 
-        def read() -> tuple[bool, Any]:
-            outcome = outcomes.read(index, author, self._swarm.gaps)
-            if gap := outcomes.verdict.explain(index):
-                text = call.context.name + summarize_calls([call])
-                if gap.loses_output and outcomes.count > 1:  # a worker names only a few outputs for each task
-                    text = f"the group of {text}"
-                get_summary().add_gap(call.id, text, gap)
-            return outcome
-
-        return read
+    def has_gap(self, outcomes: Outcomes) -> bool:
+        """Return whether ``--resume`` should give a task's calls another attempt."""
+        gap = self._router.weigh(outcomes.verdict.find_gap(math.inf))
+        return gap is not None and not gap.is_doubt
 
     def check_open(self) -> None:
         self._dispatcher.check_open()
@@ -288,6 +285,8 @@ class JobLane(Lane):
 
     def _split_overdue(self) -> None:
         """Repeat the calls that a slow one holds back. Their workers are isolated, so they have had no effect."""
+        if self._swarm.job_options.reward_wei:
+            return
         with self._lock:
             groups = self._overdue.select(self._running, self.size, now=time.monotonic())
         for group in reversed(groups):
@@ -361,12 +360,15 @@ class JobLane(Lane):
         if gap is None:
             return None
         self._recorder.record_discarded(key)
+        if gap.is_repaired:
+            return Outcome()
+        if gaps is not None:
+            self._router.keep_call(group.name, gap)
+        if missed and not (gaps and gaps.can_repeat(result)):  # its effects must not happen twice
+            raise _describe_missed(group.name, missed)
         if gaps is None:
-            raise _describe_missed(group.name, self._missed[group.name])
-        self._router.keep_call(group.name, gap)
-        if group.name in self._missed and not gaps.can_repeat(result):  # its effects must not happen twice
-            raise _describe_missed(group.name, self._missed[group.name])
-        return Outcome(staying=() if gap.is_repaired else range(len(group.calls)))
+            raise self._router.fail(f"{group.name}()", gap)
+        return Outcome(staying=range(len(group.calls)))
 
     def _measure(self, group: Group, took_s: float | None) -> None:
         now = time.monotonic()
@@ -396,7 +398,7 @@ class JobLane(Lane):
         if calls[0].shared is not None and not self._accept_shared(attempts.group, calls[0].shared, outcomes):
             self._recorder.record_discarded(key)
             return Outcome(staying=range(len(calls)))
-        if outcomes.verdict.gaps and self._swarm.gaps is not None:  # --resume can give those calls another attempt
+        if self.has_gap(outcomes):
             self._recorder.record_discarded(key)
 
         @functools.cache
@@ -430,10 +432,7 @@ class JobLane(Lane):
         if shared.accept(start, count, outcomes.is_unchanged):
             return True
         if shared.is_metered and outcomes.is_unchanged is not False:  # no change is known, and the task has been paid
-            self._router.add_caveat(
-                f"calls of {group.name}() share an object, but their chunk is too large for one task.",
-                reasons.CHANGED_ARGUMENT.remedy,
-            )
+            self._router.reject(f"{group.name}()", reasons.CHANGED_ARGUMENT._replace(is_doubt=True))
             return True
         self._router.record(f"{group.name}()", reasons.CHANGED_ARGUMENT, is_explained=False)
         NOTICES.add(reasons.CHANGED_ARGUMENT.explain(f"A call of {group.name}()"))

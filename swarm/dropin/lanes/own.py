@@ -119,7 +119,7 @@ class OwnLane(ProcessLane):
         key = None
         if first.repeated:
             NOTICES.add(
-                f"Results may differ: finished calls of {group.name}() run again, with their output and files, "
+                f"Finished calls of {group.name}() run again, with their output and files, "
                 "to restore an object that their chunk shares."
             )
         elif first.is_prepared:

@@ -1,4 +1,4 @@
-"""What the program is told about the files and the gaps of its calls, as they arrive and when it ends."""
+"""What the program is told about the files of its calls, as they arrive and when it ends."""
 
 from __future__ import annotations
 
@@ -16,16 +16,12 @@ from typing import Final
 
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.notices import MAX_LISTED, NOTICES
-from swarm.dropin.reasons import Obstacle
 from swarm.formatting.counts import format_list, number_of
 from swarm.formatting.paths import show_path
-from swarm.formatting.terminal import escape_line
 
 _LIST_NAME: Final = "summary.txt"
 #: A notebook never ends, so it names a few more files after this time, and for each map.
 _NOTICE_INTERVAL_S: Final = 60.0
-#: Further calls with one kind of gap are only in the saved list.
-_MAX_KEPT_CALLS: Final = 100_000
 _GIT_TIMEOUT_S: Final = 30.0
 
 
@@ -45,7 +41,6 @@ class Summary:
     def __init__(self, kept: KeptFiles) -> None:
         self._kept: Final = kept
         self._lines: Final[dict[str, dict[str, str]]] = {section: {} for section in Section}
-        self._remedies: Final[dict[str, str]] = {}
         self._is_list_complete = True
         self._last_saved: str | None = None
         #: The paths that notices have named since ``_period_started_at``.
@@ -71,25 +66,9 @@ class Summary:
         if _is_interactive() or section in (Section.REFUSED, Section.NOT_DELETED):
             self._announce(section, lines)
 
-    def add_gap(self, call: int, text: str, gap: Obstacle) -> None:
-        """Record a call whose outcome the program has got despite a gap, given its ID and its text."""
-        verdict = "The run is incomplete" if gap.loses_output else "Results may be wrong"
-        heading = f"{verdict}. These calls could not run again on this machine.\nEach has a gap, because {gap.headline}"
-        detail = gap.cause.partition("\n")[2].strip()
-        lines = {str(call): escape_line(f"{text}: {detail}" if detail else text)}
-        self._remedies.setdefault(heading, gap.remedy)
-        if len(self._lines.setdefault(heading, {})) <= _MAX_KEPT_CALLS:
-            self._lines[heading].update(lines)
-        self._save(heading, list(lines.values()))
-        if _is_interactive():
-            self._announce(heading, lines)
-
     @property
     def has_missing_outputs(self) -> bool:
         return bool(self._lines[Section.UNSHARED] or self._lines[Section.REFUSED])
-
-    def has_advised(self, option: str) -> bool:
-        return any(f"{option} " in remedy for remedy in self._remedies.values())
 
     def add_replaced(self, paths: Iterable[str]) -> None:
         self.add(Section.TRACKED, dict.fromkeys(filter(_is_tracked, paths)))
@@ -103,8 +82,6 @@ class Summary:
         for section, lines in self._lines.items():
             if lines:
                 parts.append(format_list(f"{section}:", sorted(lines.values()), MAX_LISTED))
-            if (remedy := self._remedies.get(section)) and remedy not in parts:
-                parts.append(remedy)
         if any(len(lines) > MAX_LISTED for lines in self._lines.values()):
             parts.append(self._refer_to_list())
         counts = []

@@ -57,8 +57,6 @@ _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
     Kind.UNFETCHED: reasons.UNFETCHED_FILE,
     Kind.UNOBSERVED: reasons.INCOMPLETE_RECORD,
 }
-#: After one of these gaps, a step such as a conversion or an upload has probably failed.
-_FAILED_STEPS: Final = (Kind.LISTENER, Kind.NETWORK, Kind.PATH, Kind.PROGRAM, Kind.REFUSED)
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 
 
@@ -78,22 +76,18 @@ class Verdict(NamedTuple):
         """Whether only an earlier task has needed a private file, so that a new process can serve these calls."""
         return self.gaps.keys() == {EARLIER_CALL} and self.gaps[EARLIER_CALL].kind is Kind.REFUSED
 
+    def add(self, index: int, gap: Obstacle) -> None:
+        """Add a call's gap, unless it has one already. A doubt gives way."""
+        if index not in self.gaps or (self.gaps[index].is_doubt and not gap.is_doubt):
+            self.gaps[index] = gap
+
     def find_gap(self, index: float) -> Obstacle | None:
         """Return the gap that best explains a call's result."""
         gaps = [gap for first, gap in sorted(self.gaps.items(), reverse=True) if 0 <= first <= index]
-        return min(gaps, key=_rank, default=self.gaps.get(EARLIER_CALL))
-
-    def find_failed_step(self, index: int) -> Obstacle | None:
-        """Return a gap after which a call must not delete its input."""
-        gaps = (gap for first, gap in sorted(self.gaps.items(), reverse=True) if 0 <= first <= index)
-        return next((gap for gap in gaps if gap.kind in _FAILED_STEPS), None)
-
-    def explain(self, index: int) -> Obstacle | None:
-        """Return the same for a kept result, but do not blame its call for what an earlier one has done."""
-        gap = self.find_gap(index)
-        if gap is None or any(0 <= first <= index for first in self.gaps):
-            return gap
-        return reasons.EARLIER_GAP
+        gaps.sort(key=_rank)
+        if EARLIER_CALL in self.gaps:
+            gaps.append(self.gaps[EARLIER_CALL])
+        return min(gaps, key=lambda gap: gap.is_doubt, default=None)
 
 
 class Findings:
@@ -120,11 +114,11 @@ class Findings:
             if call not in verdict.gaps or _rank(gap) < _rank(verdict.gaps[call]):
                 verdict.gaps[call] = blame_cache(report, gap) if gap.kind in (Kind.NETWORK, Kind.PATH) else gap
         if gap := _find_withheld(report, bundle.get_project(used)):
-            verdict.gaps.setdefault(0, gap)
-        if report.is_partial:
-            verdict.gaps.setdefault(0, reasons.PARTIAL_REPORT)
+            verdict.add(0, gap)
         if _names_temporary_file(result.raw_record or b"", report):
-            verdict.gaps.setdefault(0, reasons.TEMPORARY_RESULT)
+            verdict.add(0, reasons.TEMPORARY_RESULT)
+        if report.is_partial:
+            verdict.add(0, reasons.PARTIAL_REPORT)
         return verdict
 
     def _judge_once(
@@ -173,11 +167,8 @@ def _describe_certain(kind: str, name: str, project: Project) -> Obstacle:
 
 
 def _rank(gap: Obstacle) -> tuple[bool, bool, bool]:
-    """Put a lost output first, and a missing path late, because the remedy for another gap may cover it.
-
-    A temporary file comes last, because another gap may have kept its call from removing it.
-    """
-    return not gap.loses_output, gap.kind == reasons.TEMPORARY_LEFTOVER.kind, gap.kind is Kind.PATH
+    """Put a lost output first, and a doubt last. A missing path is late, because another remedy may cover it."""
+    return not gap.loses_output, gap.is_doubt, gap.kind is Kind.PATH
 
 
 def _find_gap(kind: str, name: str, project: Project, *, is_in_place: bool) -> Obstacle | None:

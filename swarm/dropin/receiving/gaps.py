@@ -1,6 +1,6 @@
-"""The decision whether a worker's attempt counts. If not, it is discarded, and its calls run again.
+"""The decision whether a worker's attempt counts. If not, it is discarded, and its calls run again or fail.
 
-A worker's reports are untrusted. At most, a false one makes a call run on this machine.
+A worker's reports are untrusted. At most, a false one makes a call run on this machine, or fail.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import msgspec
 
 from swarm.api.results import Result
 from swarm.code.installed import Provider, describe_provider
-from swarm.content.call_reports import INPUT_TOO_LARGE
+from swarm.content.call_reports import INPUT_TOO_LARGE, Raised, decode_report
 from swarm.content.environment import (
     OWN_PYTHON,
     Clearance,
@@ -72,10 +72,13 @@ class Gaps:
     def __init__(self, router: Router, is_isolated: Callable[[Result], bool], *, is_private: bool = False) -> None:
         self._is_private: Final = is_private
         self.router: Final = router
+        self._falls_back: Final = router.placement.falls_back
         #: Gets a result whose worker has lacked files, and returns whether only better workers get further calls.
         self.exclude_worker: Callable[[Result, Bundle], bool] = lambda _result, _bundle: False
         #: All workers are added hosts, so the temporary files of their calls can come back.
         self.may_share_temporary = False
+        #: Workers stop a call that has missed something before its first lasting effect.
+        self.may_stop = True
         self._is_isolated: Final = is_isolated
         variables = frozenset(hash_finding(Kind.VARIABLE, name) for name in list(os.environ)) if is_private else None
         self.clearance = Clearance(variables=variables, machine=identify_machine())
@@ -106,19 +109,39 @@ class Gaps:
         verdict = FINDINGS.judge(result, bundle, used, is_sharing=self.is_sharing)
         with self._lock:
             lacking = bundle.select_lacking(verdict.providers, report, used)
-            gap = verdict.find_gap(math.inf) or (_add_packages(function, lacking, bundle) if lacking else None)
+            gap = self._choose_gap(verdict.find_gap(math.inf), lacking, bundle)
             is_void = _was_stopped(result, report)
             if self._needs_host(report) or (gap is None and used not in self._tainted):
-                self._clear(function, result.task, report)
-                return reasons.TAINTED if is_void else None
-            if not (is_void or self.can_repeat(result)):
-                if gap is not None and not gap.is_repaired:
-                    self.router.keep_call(function, gap._replace(is_final=True))
+                return self._clear(function, result.task, report, is_void=is_void)
+            if not (is_void or self._may_discard(function, result, gap)):
                 return None
             self._taint(bundle, used)
-            if gap is None or verdict.has_only_earlier_refusal or self._repair(gap, result, bundle, used):
+            if gap is reasons.TAINTED:
+                NOTICES.add(f"Repeating calls of {function}() with {name_packages(lacking)}.")
+            elif gap is None or verdict.has_only_earlier_refusal or self._repair(gap, result, bundle, used):
                 return reasons.TAINTED
+            elif not (is_void or self._falls_back):
+                return None  # only the calls that have the gap fail
         return gap
+
+    def _may_discard(self, function: str, result: Result, gap: Obstacle | None) -> bool:
+        """Return whether a finished task's calls may run again. If not, keep later calls from having its gap."""
+        has_failed_import = gap is reasons.TAINTED and is_import_error(decode_report(result.report).error)
+        if has_failed_import or self.can_repeat(result):
+            return True
+        if gap is not None and self._falls_back:
+            self.router.keep_call(function, gap._replace(is_final=True))
+        return False
+
+    def _choose_gap(self, found: Obstacle | None, lacking: Collection[Provider], bundle: Bundle) -> Obstacle | None:
+        """Return the gap that counts. Without one, add the packages that the worker has lacked."""
+        if (gap := self.router.weigh(found)) and (self._falls_back or not gap.is_doubt):
+            return gap
+        if not lacking:
+            return None
+        if bundle.add_packages(lacking):
+            return reasons.TAINTED
+        return self.router.weigh(reasons.MISSING_PACKAGE.about(name_packages(lacking)))
 
     def _repair(self, gap: Obstacle, result: Result, bundle: Bundle, used: ContentRef) -> bool:
         """Try to spare further attempts a gap, and return whether workers should repeat this one."""
@@ -192,18 +215,23 @@ class Gaps:
         """Return whether calls would not work here. If the own lane has their function too, they must."""
         return not self.is_sharing and report.supervision is not None and needs_host(report)
 
-    def _clear(self, function: str, task: str, report: EnvironmentReport) -> None:
-        """Tell workers that a report's findings need not stop a call."""
+    def _clear(self, function: str, task: str, report: EnvironmentReport, *, is_void: bool) -> Obstacle | None:
+        """Tell workers that a report's findings need not stop a call. Return the reason to discard a stopped task."""
         if report.supervision is None:
-            return
+            return None
         doubts = frozenset(report.supervision.doubts)
         earlier = self.clearance.findings if len(self.clearance.findings) < _MAX_CLEARED else frozenset()
         self.clearance = msgspec.structs.replace(self.clearance, findings=earlier | doubts)
+        stops = self._stops[function]
         if report.supervision.is_stopped:
-            stops = self._stops[function]
             stops[task] = doubts
             if len(set(stops.values())) > _MAX_NEEDLESS_STOPS or len(stops) > _MAX_STOPPED_TASKS:
-                self.router.keep_call(function, reasons.NEEDLESS_STOPS)
+                self.may_stop = self._falls_back
+                if self._falls_back:
+                    self.router.keep_call(function, reasons.NEEDLESS_STOPS)
+        if not is_void:
+            return None
+        return reasons.NEEDLESS_STOPS if len(stops) > _MAX_STOPPED_TASKS else reasons.TAINTED
 
 
 def _was_stopped(result: Result, report: EnvironmentReport) -> bool:
@@ -211,12 +239,12 @@ def _was_stopped(result: Result, report: EnvironmentReport) -> bool:
     return report.supervision is not None and report.supervision.is_stopped and result.status is not Status.COMPLETED
 
 
-def _add_packages(function: str, lacking: Collection[Provider], bundle: Bundle) -> Obstacle:
-    names = sorted(map(describe_provider, lacking))
-    if bundle.add_packages(lacking):
-        NOTICES.add(f"Repeating calls of {function}() with {list_names(names)}.")
-        return reasons.TAINTED
-    return reasons.MISSING_PACKAGE.about(list_names(names))
+def name_packages(providers: Iterable[Provider]) -> str:
+    return list_names(sorted(map(describe_provider, providers)))
+
+
+def is_import_error(raised: Raised | None) -> bool:
+    return raised is not None and (("builtins", "ImportError") in raised.classes or is_import_error(raised.cause))
 
 
 def _find_in_setup(result: Result, error: BaseException) -> Obstacle | None:

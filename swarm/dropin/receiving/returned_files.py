@@ -8,7 +8,6 @@ import contextlib
 import functools
 import itertools
 import os
-import sys
 import tempfile
 import time
 import weakref
@@ -39,14 +38,12 @@ from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.hosts.client import HUBS
 from swarm.dropin.notices import LOCAL_HINT, NOTICES
-from swarm.dropin.options import DEFAULTS
 from swarm.dropin.pickles.parts import discard
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.file_summary import Section, Summary
 from swarm.dropin.receiving.output import find_output
 from swarm.dropin.resuming.history import History
 from swarm.errors import MalformedInput, SwarmError
-from swarm.formatting import shell
 from swarm.formatting.paths import show_path
 from swarm.formatting.sizes import format_bytes
 from swarm.formatting.terminal import escape_line
@@ -191,12 +188,8 @@ class Returned:
                         )
                         changes[position] = change._replace(entry=entry)
 
-    def apply(
-        self, index: int, function: str, author: Author, *, can_move: bool = False, gap: Obstacle | None = None
-    ) -> None:
+    def apply(self, index: int, function: str, author: Author, *, can_move: bool = False) -> None:
         """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``.
-
-        A call with a ``gap`` fails if it deletes data.
 
         Raises:
             NeedsThisMachine: The call can move, and one of its files has come into use since ``find_obstacle``.
@@ -210,7 +203,7 @@ class Returned:
                 self._unshared.clear()
             for number in (0, index + 1):
                 if changes := self._changes.pop(number, None):
-                    self._apply(changes, author, gap)
+                    self._apply(changes, author)
         except _Hazard as exc:
             hazard, stored = exc.args
             if can_move:
@@ -260,7 +253,7 @@ class Returned:
             return msgspec.structs.replace(self._layout, offered=())
         return cover_changes(self._layout, [change.entry.path for change in stored], is_repeated=is_repeated)
 
-    def _apply(self, stored: Sequence[Stored], author: Author, gap: Obstacle | None) -> None:
+    def _apply(self, stored: Sequence[Stored], author: Author) -> None:
         summary = _program.summary
         with attribute_writes(author.map_key, [change.entry.path for change in stored]):
             is_repeated = author.is_reused and author.history.has_applied(author.call)
@@ -278,9 +271,6 @@ class Returned:
             )
             if not is_repeated:
                 _refuse(_find_guess(changes), stored)
-                # Even a move breaks a link that the call was not allowed to update.
-                if gap is not None and (removed := changes.find_removed(with_moved=gap.kind is Kind.REFUSED)):
-                    raise _Hazard(gap._replace(cause=f"it deletes {_show(removed)}, although {gap.cause}"), stored)
                 changes.check()
             with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
                 pending = [*needed, *(one for one in changes.allowed if one.entry.action is Action.DELETE)]
@@ -402,20 +392,8 @@ def _keep_deleted(top: str) -> None:
 
 
 def _summarize(pid: int) -> None:
-    if pid != os.getpid():
-        return
-    _program.summary.show()
-    if NOTICES.suggested_paths and HUBS and not DEFAULTS.get("files") and not DEFAULTS.get("read"):
-        places = dict.fromkeys(host.place for hub in HUBS.values() for host in hub.list_hosts() if not host.is_added)
-        if places:
-            NOTICES.add(f"To let hosts fetch files without options, run:\n  swarm hosts add {shell.join(list(places))}")
-    if NOTICES.suggested_paths and hasattr(sys, "last_value"):  # a traceback has pushed the warning off the screen
-        options = []
-        for path, kinds in sorted(NOTICES.suggested_paths.items()):
-            options.append(f"--read {path}" if kinds == {Kind.PATH} else f"--files {path}")
-        if all(map(_program.summary.has_advised, options)):
-            return
-        NOTICES.add(f"Calls needed files that are not shared. Before the script's name, add:\n  {' '.join(options)}")
+    if pid == os.getpid():
+        _program.summary.show()
 
 
 BEFORE_DELETION.append(_keep_deleted)

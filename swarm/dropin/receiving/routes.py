@@ -29,10 +29,10 @@ from swarm.dropin.pickles.parts import holds_state
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
 from swarm.dropin.receiving.caches import find_cache
 from swarm.dropin.receiving.findings import FINDINGS, Verdict
-from swarm.dropin.receiving.gaps import Gaps
+from swarm.dropin.receiving.gaps import Gaps, is_import_error, name_packages
 from swarm.dropin.receiving.output import OutputRelay
 from swarm.dropin.receiving.returned_files import Author, receive_changes
-from swarm.errors import MalformedInput, SwarmError, TaskError
+from swarm.errors import GapError, MalformedInput, SwarmError, TaskError
 from swarm.formatting.terminal import escape_line
 from swarm.model import Cid, Reason, Status
 from swarm.pool.bundles import read_environment
@@ -45,7 +45,7 @@ _UNSUPERVISED_NOTICE: Final = (
     "A worker cannot see the files and connections that compiled code uses, so share all that calls need.\n"
     "To see them, it needs Linux 5.3 and permission to use ptrace."
 )
-_PRINTED_PATH: Final = reasons.RELOCATED_PATH.about("printed line")
+_PRINTED_PATH: Final = reasons.RELOCATED_PATH.about("printed line")._replace(is_doubt=True)
 
 
 class PickledRoute(Route):
@@ -61,14 +61,11 @@ class PickledRoute(Route):
         """Return a withheld variable that a task has looked for. Its result then does not count."""
 
     def find_gap(self, _result: Result, /) -> Obstacle | None:
-        """Return what else a task has lacked, if its calls can run on the own lane instead."""
+        """Return what else a task has lacked, if that voids all of its calls."""
 
     def judge(self, _result: Result, /) -> Verdict:
         """Return the gaps of a task that has not been discarded, and say once if its worker cannot see all."""
         return Verdict({}, set())
-
-    def repeat_warnings(self, result: Result) -> None:
-        """Warn of the differences that an earlier run's result has."""
 
     def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
         """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
@@ -124,18 +121,14 @@ class SentPickledRoute(PickledRoute, SentRoute):
         if result.status is Status.COMPLETED and (report is None or report.supervision is None):
             NOTICES.add(_UNSUPERVISED_NOTICE)
         is_sharing = self.gaps is not None and self.gaps.is_sharing
-        return FINDINGS.judge(result, self.bundle, self.code.bundle, is_sharing=is_sharing)
+        verdict = FINDINGS.judge(result, self.bundle, self.code.bundle, is_sharing=is_sharing)
+        if report and (lacking := self.bundle.select_lacking(verdict.providers, report, self.code.bundle)):
+            verdict.add(0, reasons.UNSENT_PACKAGE.about(name_packages(lacking)))
+        return verdict
 
     def review(self, result: Result) -> bool:
-        """Inspect a result, unless it does not count."""
-        if self.find_missed_variable(result) is not None or self.find_gap(result) is not None:
-            return False
-        if (report := read_environment(result)) is not None and report.is_in_place:
-            return False  # the warnings would advise sharing files, so only the summary names its gaps
-        return SentRoute.review(self, result)
-
-    def repeat_warnings(self, result: Result) -> None:
-        SentRoute.review(self, result)
+        """Return whether to repeat a task whose optional packages could not be installed. ``gaps`` judges others."""
+        return read_environment(result) is None and SentRoute.review(self, result)
 
 
 class Outcomes:
@@ -166,13 +159,15 @@ class Outcomes:
                 self.count = 1
         self._output = route.relay.finish(result, self.count or 1) if isinstance(route, SentPickledRoute) else None
         if self._output is not None and self._output.has_relocated_path:
-            self.verdict.gaps.setdefault(0, _PRINTED_PATH)
+            self.verdict.add(0, _PRINTED_PATH)
         self._files = None
         if isinstance(route, SentPickledRoute) and (route.layout.shared or route.result_keys):
             self._files = receive_changes(route.relay.client, result, route.layout, route.result_keys)
 
     def read(self, index: int, author: Author, gaps: Gaps | None = None) -> tuple[bool, Any]:
         """Write a call's output and files. Return whether it has succeeded, and its value or exception.
+
+        A call with a gap that cannot move has a ``GapError``, and its files are not written.
 
         Raises:
             NeedsThisMachine: ``gaps`` has discarded the call, and nothing was written.
@@ -183,10 +178,13 @@ class Outcomes:
             if not self._may_need_files(index):
                 outcome = self.peek(index)
             self._check(gaps, index, outcome, author)
-        failure = self._apply_files(index, author, gaps)
+        failure = self._reject(self.verdict.find_gap(index)) or self._apply_files(index, author, gaps)
         self._count_call(author)
         if self._output is not None:
             self._output.write(index)
+        if isinstance(failure, GapError):
+            failure.__cause__ = self._error
+            return False, failure
         is_success, value = outcome or self.peek(index)
         if failure is not None:
             failure.__context__ = self._error
@@ -198,6 +196,9 @@ class Outcomes:
         if not is_success and gaps is None and (cache := find_cache(read_environment(self.result))):
             NOTICES.add(cache.explain_failure(self._route.name))
         return is_success, value
+
+    def _reject(self, gap: Obstacle | None) -> GapError | None:
+        return None if self._route.gaps is None else self._route.gaps.router.reject(f"{self._route.name}()", gap)
 
     def _count_call(self, author: Author) -> None:
         POOLS.applied[self._route.name] += 1
@@ -212,7 +213,7 @@ class Outcomes:
     def _check(self, gaps: Gaps, index: int, outcome: tuple[bool, Any] | None, author: Author) -> None:
         if self.verdict.gaps.get(index) is _PRINTED_PATH:  # ``judge_task`` has not seen the output
             gaps.router.keep_call(self._route.name, _PRINTED_PATH)
-        is_void = gaps.router.is_spoiled(self._route.name) or self.verdict.find_gap(index) is not None
+        is_void = gaps.router.is_spoiled(self._route.name) or gaps.router.weigh(self.verdict.find_gap(index))
         if is_void and gaps.can_repeat(self.result, index):
             raise NeedsThisMachine
         gap = None
@@ -260,10 +261,13 @@ class Outcomes:
         can_move = gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False
         try:
             if not author.is_reused:  # an earlier call of its chunk may have written one of its inputs meanwhile
-                gap = self._files.find_held_input(index, author, can_move=can_move)
-                self._report_input(gap or self._files.find_changed_input(index), can_move=can_move)
-            gap = self.verdict.find_failed_step(index)
-            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused, gap=gap)
+                held = self._files.find_held_input(index, author, can_move=can_move)
+                gap = held or self._files.find_changed_input(index)
+                if gap and can_move:
+                    raise NeedsThisMachine(gap)
+                if error := self._reject(gap):
+                    return error
+            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused)
         except NeedsThisMachine as exc:
             assert gaps is not None  # noqa: S101
             self._later_gap = reasons.SILENT  # the task's later calls may need this one's files too
@@ -272,13 +276,6 @@ class Outcomes:
         except SwarmError as exc:
             return exc.with_traceback(None)
         return None
-
-    def _report_input(self, gap: Obstacle | None, *, can_move: bool) -> None:
-        if gap is None:
-            return
-        if can_move:
-            raise NeedsThisMachine(gap)
-        NOTICES.add(f"Results of {self._route.name}() may differ: {gap.cause}", key=f"{self._route.name} has inputs")
 
     def list_files(self, index: int) -> list[Stored]:
         return [] if self._files is None else self._files.list_files(index)
@@ -330,7 +327,7 @@ class Outcomes:
         """Yield the calls that may have failed for lack of a package. Only a failed task reports which one."""
         if isinstance(self._route, SentPickledRoute) and not self.environment.is_in_place:
             for index, raised in enumerate(map(_read_raised, self._entries)):
-                if raised is not None and (has_new_packages or _is_import_error(raised)):
+                if raised is not None and (has_new_packages or is_import_error(raised)):
                     yield index
 
     def _decode(self, stream: Callable[[Cid], Iterator[bytes]]) -> None:
@@ -355,7 +352,3 @@ def _read_raised(entry: object) -> Raised | None:
     if type(entry) is dict and len(entry) == 1 and type(entry.get(ERROR)) is str:
         return decode_report(entry[ERROR]).error
     return None
-
-
-def _is_import_error(raised: Raised | None) -> bool:
-    return raised is not None and (("builtins", "ImportError") in raised.classes or _is_import_error(raised.cause))

@@ -163,16 +163,14 @@ class EarlierResults:
             result = self._client.result(_tasks[task], raw=True) if task in _tasks else None
             if result is None or result.status is not Status.COMPLETED:
                 return None
-            is_new = task not in self._recorder.runs.delivered
             if self._trust is not None and (objection := self._trust.find_objection(result)):
                 self._objections[task] = objection
             elif variable := route.find_missed_variable(result):
                 self._objections[task] = f"they need the variable {variable}"
-            elif (gap := route.find_gap(result)) and (is_new or gap.kind):  # a file or a variable may be new
+            elif self._lane.has_gap(outcomes := Outcomes(route, result, self._swarm.stream)):
                 self._objections[task] = "their worker lacked something that this machine has"
             else:
-                route.repeat_warnings(result)
-                self._outcomes[task] = Outcomes(route, result, self._swarm.stream)
+                self._outcomes[task] = outcomes
         return self._outcomes[task]
 
     def _load_job(self, job: JobId, *, can_adopt: bool) -> None:

@@ -143,8 +143,6 @@ class Sender:
             measure = self.program.state.measure()
             self._state.follow()
             self._send_state(name)  # the bundle's notices cover the shared files that it has
-            if not self._is_late:
-                self._pool.router.release_caveats()  # otherwise, they wait until a worker's result counts
             self._fingerprint = self._define(name)
             self._measure = measure
         try:

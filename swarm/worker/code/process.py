@@ -24,7 +24,7 @@ import psutil
 import trio
 
 from swarm.content.calls import SentCode
-from swarm.content.environment import SYSTEM_PATH
+from swarm.content.environment import SYSTEM_PATH, TELEMETRY_VARIABLES
 from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.content.locales import DEFAULT_LOCALE
@@ -342,6 +342,7 @@ class SandboxedProcess(GuestProcess):
 def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
     return {
         **list_loader_variables(),
+        **TELEMETRY_VARIABLES,
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
         "PATH": ":".join((str(python.parent), *SYSTEM_PATH)),
         "LANG": DEFAULT_LOCALE,

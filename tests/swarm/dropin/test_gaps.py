@@ -1,20 +1,25 @@
-"""The confirmation of workers' exceptions, and the warnings that depend on where calls run."""
+"""The confirmation of workers' exceptions, and the fate of a call with a gap."""
 
-import os
 from types import SimpleNamespace
 
 import pytest
 
 from swarm.api.results import Result
 from swarm.content.call_reports import encode_report
-from swarm.content.environment import EnvironmentReport, Kind, Supervision
-from swarm.dropin.notices import NOTICES
+from swarm.content.environment import EARLIER_CALL, EnvironmentReport, Kind, Supervision
+from swarm.dropin import reasons
 from swarm.dropin.placement import Placement
+from swarm.dropin.receiving.findings import Verdict
 from swarm.dropin.receiving.gaps import Gaps
-from swarm.dropin.routing import Router
+from swarm.dropin.routing import MAX_STRIKES, Router
 from swarm.model import Reason, Status
 
 FAILURE = Result(task="task", urls=(), status=Status.FAILED, reason=Reason.EXECUTOR_ERROR)
+
+
+@pytest.fixture(autouse=True)
+def _no_report_at_exit(monkeypatch):
+    monkeypatch.setattr("atexit.register", lambda function, *_: function)
 
 
 def create_gaps(*, is_isolated=True, is_sharing=False):
@@ -67,13 +72,31 @@ def test_a_worker_that_stops_every_call_does_not_keep_its_function_for_ever():
     assert not gaps.router.admits_function("stop")
 
 
-def test_a_caveat_waits_until_it_is_released(monkeypatch):
-    logged = []
-    monkeypatch.setattr("swarm.pool.notices.POOL_LOG.warning", lambda _, message: logged.append(message))
-    caveat, other = os.urandom(8).hex(), os.urandom(8).hex()
-    router = Router(Placement.BOTH)
-    router.add_caveat(caveat)
-    NOTICES.add(other)
-    assert logged == [other]
-    router.release_caveats()
-    assert logged == [other, f"Results may differ: {caveat}"]
+@pytest.mark.parametrize(
+    ("gap", "start"),
+    [
+        (reasons.describe_difference(Kind.PATH, "rates.json"), "f() needs --read rates.json, because"),
+        (reasons.describe_difference(Kind.WRITTEN, "out/1.txt"), "f() needs --files out, because"),
+        (reasons.describe_difference(Kind.VARIABLE, "TAXRATE"), "f() needs --env TAXRATE, because"),
+        (reasons.NETWORK.about(""), "f() cannot use workers, because it needs the network"),
+    ],
+)
+def test_the_error_for_a_gap_names_its_option_first_and_can_be_accepted(gap, start):
+    error = Router(Placement.WORKERS_ONLY).reject("f()", gap)
+    assert str(error).startswith(start)
+    assert error.hint.partition("--grant")[0].count("--accept-gaps") == 1
+    assert Router(Placement.WORKERS_ONLY, accepts_gaps=True).reject("f()", gap) is None
+
+
+def test_a_function_that_keeps_having_a_gap_is_no_longer_paid_for():
+    router = Router(Placement.WORKERS_ONLY)
+    for _ in range(MAX_STRIKES):
+        assert not router.errors
+        router.reject("f()", reasons.NETWORK.about(""))
+    assert list(router.errors) == ["f()"]
+
+
+def test_a_doubt_fails_no_call_and_hides_no_gap():
+    assert Router(Placement.WORKERS_ONLY).reject("f()", reasons.PARTIAL_REPORT) is None
+    for first in (EARLIER_CALL, 0):
+        assert Verdict({first: reasons.NETWORK, 1: reasons.TEMPORARY_LEFTOVER}, set()).find_gap(1) is reasons.NETWORK

@@ -21,7 +21,6 @@ from swarm.content.call_reports import encode_report
 from swarm.content.environment import EnvironmentReport, Kind
 from swarm.content.file_archive import Action, Entry, find_entry, read_archive
 from swarm.content.manifest import Relayed
-from swarm.dropin import reasons
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
@@ -278,14 +277,6 @@ def test_a_source_stays_if_an_output_is_set_aside(project, target, action, caplo
     summary = summarize(caplog)
     assert target in summary.partition("not deleted")[0]
     assert "a.txt" in summary.partition("not deleted")[2]
-
-
-def test_the_end_of_a_failed_program_gives_its_advice_once(project, caplog, monkeypatch):
-    monkeypatch.setattr(sys, "last_value", OSError(), raising=False)
-    monkeypatch.setattr(returned_files.NOTICES, "suggested_paths", {"data": {Kind.PATH}})
-    returned_files.get_summary().add_gap(0, "f(1)", reasons.describe_difference(Kind.PATH, "data/a.txt"))
-    returned_files._summarize(os.getpid())
-    assert caplog.text.count("--read data") == 1
 
 
 def test_a_cache_in_a_shared_path_is_not_an_output(project):
