@@ -345,6 +345,8 @@ class Files:
             top = self._find_created(path)
             if top is not None and not os.path.lexists(top):  # it was a scratch file
                 continue
+            if self._surroundings.is_sandbox and self._surroundings.locate(path) is Zone.HOST and os.path.lexists(path):
+                continue  # it has since appeared in a granted directory
             name = self._surroundings.shorten(path)
             if name.endswith(MEMBERS):
                 if not self._surroundings.is_hidden(path):
