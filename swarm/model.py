@@ -136,7 +136,7 @@ TRANSITIONS: Final[Mapping[Transition, TransitionRule]] = {
     Transition.UNFUND: _rule({_A, _W, _P}, {_F}, {Actor.LEDGER}),
     Transition.CANCEL: _rule({_A, _W, _P}, {_X}, {Actor.REQUESTER, Actor.OPERATOR}),
     Transition.REJECT: _rule({_C}, {_P, _F}, {Actor.POLICY}),
-    Transition.REPLAY: _rule({_F}, {_P}, {Actor.REQUESTER, Actor.OPERATOR}),
+    Transition.REPLAY: _rule({_F}, {_P}, {Actor.REQUESTER, Actor.OPERATOR, Actor.LEDGER}),
 }
 
 
@@ -365,6 +365,10 @@ class RefusalCode(enum.StrEnum):
     RESULT_MISMATCH = "result_mismatch"
     #: The result failed a spot check: its rows are not on the page that the worker stored.
     RESULT_REFUTED = "result_refuted"
+    #: The page waits to be compared with other workers' pages. Keep the result and retry shortly.
+    RESULT_HELD = "result_held"
+    #: The page is unlike the site's others, so another worker fetches it. The result is discarded.
+    RESULT_DOUBTED = "result_doubted"
 
     # Grants denied by policy
 
@@ -404,8 +408,8 @@ class RefusalCode(enum.StrEnum):
     SWARM_PACED = "swarm_paced"
     #: The swarm, host or job is paused. The message says by whom and why.
     PAUSED = "paused"
-    #: The worker is temporarily excluded from this host or from all hosts, because of repeated blocks or network
-    #: failures, failed spot checks or an operator's decision.
+    #: The worker is temporarily excluded from this host or from all hosts, because of repeated blocks or refuted
+    #: outcomes, failed spot checks or an operator's decision.
     QUARANTINED = "quarantined"
     #: The host recently blocked or rate-limited this worker, which must wait before its next request.
     COOLING_OFF = "cooling_off"

@@ -26,7 +26,27 @@ _RETURNED_STATUS: Final = re.compile(r" returned HTTP (\d{3})")
 _PRIVATE_ADDRESS: Final = re.compile(r" is (?:(?:\S+, )?a [\w -]+ address|a name in a private network)")
 _UNCHECKED_PAGES: Final = re.compile(r"earlier pages of worker (0x\w{40}) in doubt: (\d{1,9})")
 _TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
+_EXCLUDED_WORKER: Final = re.compile(r"(?:^|; )(worker [^;]+ was excluded from the site: [^;]+)")
+_UNVERIFIED_PAGES: Final = re.compile(r"(?:^|; )pages of worker (.+?) that may not be the site's: (\d+)")
 _ANY_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
+
+
+def describe_excluded_worker(name: str, why: str) -> str:
+    return f"worker {name} was excluded from the site: {why}"
+
+
+def describe_unverified_pages(name: str, count: int) -> str:
+    return f"pages of worker {name} that may not be the site's: {count}"
+
+
+def read_excluded_workers(detail: str) -> list[str]:
+    """Return the statements of ``describe_excluded_worker`` in a completed task's detail."""
+    return _EXCLUDED_WORKER.findall(detail)
+
+
+def read_unverified_pages(detail: str) -> list[tuple[str, int]]:
+    """Return the arguments of each ``describe_unverified_pages`` in a completed task's detail."""
+    return [(name, int(count)) for name, count in _UNVERIFIED_PAGES.findall(detail)]
 
 
 def read_returned_status(detail: str) -> int | None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from typing import Final
 
 import attrs
 
 from harness.simulation.time import Timeline
+from swarm.content.manifest import Look
 from swarm.web.transfer import CONNECT_TIMEOUT_S
 
 __all__ = ["Response", "SimulatedSite", "Sites"]
@@ -20,6 +22,7 @@ class Response:
     after_s: float
     reason: str | None = None
     retry_after_s: float | None = None
+    look: Look | None = None
 
 
 @attrs.define(kw_only=True)
@@ -41,6 +44,8 @@ class SimulatedSite:
     bans_until: float = 0.0
     #: The failure reason for each worker that cannot reach the site, by name.
     unreachable_from: dict[str, str] = attrs.field(factory=dict)
+    #: Returns the page or the failure reason that a worker gets for a URL, given its name.
+    serve: Callable[[str, str], Look | str] | None = None
     request_times: list[float] = attrs.field(factory=list)
 
 
@@ -52,13 +57,20 @@ class Sites:
         self._rng: Final = rng
         self.all: Final = {site.name: site for site in sites}
 
-    def request(self, host: str, worker: str = "") -> Response:
+    def request(self, host: str, worker: str = "", url: str = "") -> Response:
         """Simulate one request."""
         site, rng, now = self.all[host], self._rng, self._timeline.now
         if reason := site.unreachable_from.get(worker):
             return Response(after_s=CONNECT_TIMEOUT_S if reason == "timeout" else 0.001, reason=reason)
         site.request_times.append(now)
         after_s = rng.expovariate(1 / site.latency_s) + 0.001
+        if site.serve is not None:
+            page = site.serve(worker, url)
+            return (
+                Response(after_s=after_s, reason=page)
+                if isinstance(page, str)
+                else Response(after_s=after_s, look=page)
+            )
         if now < site.bans_until:
             return Response(after_s=after_s, reason="blocked", retry_after_s=rng.choice((None, 5.0, 60.0)))
         if now < site.broken_until:

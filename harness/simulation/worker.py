@@ -18,7 +18,7 @@ from harness.simulation.sites import Sites
 from harness.simulation.time import Timeline
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.content.cid import raw_cid
-from swarm.content.manifest import Manifest, encode_manifest
+from swarm.content.manifest import Look, Manifest, UrlOutcome, encode_manifest
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Failed, Grant, GrantPush, PollRejected, PollRequest, PollResponse
 from swarm.wire import Announcement, Hello, decode, encode
@@ -331,8 +331,9 @@ class Worker:
         done = self._build_result(task, fence, "noop")
         return msgspec.structs.replace(poll, done=(*poll.done, done))
 
-    def _build_result(self, task: TaskId, fence: int, kind: str) -> Done:
-        manifest = Manifest(task=task, worker=self.ref.address, kind=kind, versions={"run": str(fence)})
+    def _build_result(self, task: TaskId, fence: int, kind: str, look: Look | None = None) -> Done:
+        pages = () if look is None else (UrlOutcome(url="", look=look),)
+        manifest = Manifest(task=task, worker=self.ref.address, kind=kind, outcomes=pages, versions={"run": str(fence)})
         body = encode_manifest(manifest)
         return Done(task=task, fence=fence, cid=raw_cid(body), manifest=body, ran_s=1.0)
 
@@ -392,12 +393,12 @@ class Worker:
         if len(self._running) > self.slots:
             raise InvariantError(f"{self.name} runs {len(self._running)} tasks in {self.slots} slots")
 
-    def _run(self, grant: Grant, index: int) -> None:
+    def _run(self, grant: Grant, index: int, look: Look | None = None) -> None:
         """Fetch the task's URLs one after another."""
         urls = grant.task.urls
         if grant.task.kind == "noop" or index == len(urls):
             wait_s = self.rng.expovariate(1 / self.work_s) if grant.task.kind == "noop" else 0.0
-            self._later(wait_s, lambda: self._finish(grant, None, None))
+            self._later(wait_s, lambda: self._finish(grant, None, None, look))
             return
         self._apply(
             self.state.check_before_fetch(grant.fence, self.now)
@@ -408,7 +409,7 @@ class Worker:
         if POISON_PATH in urls[index]:
             self._later(CRASH_AFTER_S, self._crash)
             return
-        response = self.sites.request(urls[index].split("/")[2], self.name)
+        response = self.sites.request(urls[index].split("/")[2], self.name, urls[index])
         if self.lies and self.rng.random() < 0.7:
             self._later(
                 response.after_s, lambda: self._finish(grant, "blocked", MAX_RETRY_AFTER_S if self.eternal else None)
@@ -416,9 +417,9 @@ class Worker:
         elif response.reason is not None:
             self._later(response.after_s, lambda: self._finish(grant, response.reason, response.retry_after_s))
         else:
-            self._later(response.after_s, lambda: self._run(grant, index + 1))
+            self._later(response.after_s, lambda: self._run(grant, index + 1, response.look))
 
-    def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None) -> None:
+    def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None, look: Look | None = None) -> None:
         if self._running.pop(grant.fence, None) is None:
             return  # the task was stopped
         if self.state.executed(grant.fence):
@@ -427,7 +428,7 @@ class Worker:
             if reason is not None:
                 report = Failed(task=task, fence=fence, reason=reason, retry_after_s=retry_after_s, ran_s=1.0)
             else:
-                report = self._build_result(task, fence, grant.task.kind)
+                report = self._build_result(task, fence, grant.task.kind, look)
             self._later(UPLOAD_S, lambda: self._report(report))
         self._fill_slots()
 

@@ -132,6 +132,7 @@ def _build_follows(item: DoneItem, body: bytes, worker: WorkerRef) -> Iterator[F
         scripted=outlinks.scripted,
         problems=outlinks.problems,
         progress=outlinks.progress,
+        look=item.look,
     )
     originals: dict[str, list[str]] = {}
     for url in filter(is_canonical, outlinks.originals):

@@ -32,10 +32,10 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
 from rendezvous.ledger.tasks.batches import end_submissions
 from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
-from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task, set_report
+from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
-from rendezvous.ledger.tasks.spot_checks import discard_held_results
-from rendezvous.ledger.tasks.submit import holders_of, jobs_by_id, take_key
+from rendezvous.ledger.tasks.replay import replay_task
+from rendezvous.ledger.tasks.submit import jobs_by_id
 from rendezvous.ledger.tasks.unstarted import StartCheck
 from rendezvous.policy.pauses import Scope
 from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
@@ -88,7 +88,6 @@ PUT_APPROVAL: Final = Sql("""
 """)
 DROP_APPROVAL: Final = Sql("DELETE FROM approvals WHERE name = :name AND version = :version")
 SET_APART: Final = Sql("UPDATE hosts SET apart = :apart WHERE n = :n")
-DEDUPE_KEY: Final = Sql("SELECT dedupe FROM task_bodies WHERE seq = :seq")
 
 
 # ── pauses ────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -347,22 +346,7 @@ def replay(tx: Transaction, op: Replay) -> tuple[TaskOutcome, ...]:
                 return row.status
         if row.status is not Status.FAILED:
             return _wrong_status(row, "replayed")
-        refusal = tx.rule_cache.check_code_sender(row.requirements.kind, row.owner) or _reclaim_dedupe_key(tx, row)
-        if refusal is None and row.reward_wei != "0":
-            refusal = tx.money.check(row.job_id, int(row.reward_wei))
-        if refusal is not None:
-            return refusal
-        lifetime_s = row.expires_at - row.created_at
-        row.expires_at = max(row.expires_at, tx.now + lifetime_s)
-        row.attempts, row.funding_generation = 0, row.funding_generation + 1
-        row.lost = row.reason = row.detail = row.lease_until = row.wake_at = row.finished_at = None
-        tx.hosts.place(row, passed_over=frozenset(), suspect=False, from_quarantine=False, parked=False, disputed=False)
-        tx.hosts.place(row, collateral_wei=0)
-        tx.hosts.place(row, reserved_for=None, prepaid=False)
-        discard_held_results(tx, row)
-        set_report(tx, row, None)
-        tx.transition(row, Transition.REPLAY, Status.PENDING, _actor(op.owner), who=_operator(op))
-        return row.status
+        return replay_task(tx, row, _actor(op.owner), who=_operator(op)) or row.status
 
     if op.job is not None and op.after is None:
         stranded = [row.id for row in tx.select(_ACTIVE_OF_JOB, job=op.job) if _is_stranded(tx, row)]
@@ -382,20 +366,6 @@ def _actor(owner: str | None) -> Actor:
 def _operator(op: Cancel | Replay) -> str | None:
     """Return the operator's name for the history. A requester's name is not stored, since it is the job's owner."""
     return op.who if op.owner is None else None
-
-
-def _reclaim_dedupe_key(tx: Transaction, row: TaskRow) -> Refusal | None:
-    """Reclaim a dead letter's dedupe key, unless another task has taken it."""
-    ((digest,),) = tx.db.rows(DEDUPE_KEY, seq=row.seq)
-    seq, task = holders_of(tx, [digest]).get(digest, (row.seq, row.id))
-    if seq != row.seq:
-        return Refusal(
-            RefusalCode.WRONG_STATUS,
-            f"the task can't be replayed: task {task} has its dedupe key",
-            details={"status": row.status.value, "task": task},
-        )
-    take_key(tx, digest, row.seq)
-    return None
 
 
 def _apply_to_selection(

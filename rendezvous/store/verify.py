@@ -18,7 +18,7 @@ from rendezvous.store.port import Content, RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.content.cid import is_raw, verify_block
 from swarm.content.login import is_moved
-from swarm.content.manifest import Manifest, decode_manifest
+from swarm.content.manifest import Look, Manifest, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError
 from swarm.model import Address, Cid, Refusal, RefusalCode
 from swarm.protocol.poll import Done
@@ -27,6 +27,9 @@ from swarm.wire import MAX_MANIFEST_BYTES, Completion
 
 #: Maximum number of missing blocks listed in an error.
 MAX_LISTED_BLOCKS = 10
+
+#: A worker with a wrong resolver would otherwise remove the pages of an incremental crawl.
+_GONE = Look("gone", "gone")
 
 #: A manifest and its encoded size in bytes.
 _ParsedManifest = tuple[Manifest, int]
@@ -271,12 +274,21 @@ def _build_item(
         change=_read_row_change(manifest),
         call_record=call_record,
         rules=find_rules(manifest),
+        look=None if done.accepted else _read_look(manifest),
         is_moved=any(is_moved(outcome.answers) for outcome in manifest.outcomes),
     )
 
 
 def _is_extracted(manifest: Manifest) -> bool:
     return any(outcome.url and outcome.record_count is not None for outcome in manifest.outcomes)
+
+
+def _read_look(manifest: Manifest) -> Look | None:
+    """Return the look of a result's first page. An unchanged page was judged by the crawl that fetched it."""
+    page = next((outcome for outcome in manifest.outcomes if outcome.reason is None), None)
+    if page is None or page.change == "unchanged":
+        return None
+    return _GONE if page.change == "gone" and page.body is None else page.look
 
 
 def _read_row_change(manifest: Manifest) -> str | None:

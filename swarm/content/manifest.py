@@ -105,6 +105,26 @@ class Rendering(Response, frozen=True):
     is_limited: bool = False
 
 
+class Look(Response, frozen=True):
+    """The digests by which the root tells a site's pages from those that a worker's network puts in their place."""
+
+    #: Shared by pages that begin with the same tags, or that redirect to the same other site.
+    layout: Annotated[str, Meta(max_length=16)]
+    #: Shared by the copies of a notice. Empty for a page that leads on to the next one, as no notice does.
+    content: Annotated[str, Meta(max_length=16)] = ""
+    is_redirect: bool = False
+    lacks_fields: bool = False
+
+    @property
+    def key(self) -> str:
+        """Both digests, in a form that no failure reason has."""
+        return f"{self.layout}/{self.content}"
+
+
+def is_look_key(outcome: str) -> bool:
+    return "/" in outcome
+
+
 class UrlOutcome(Response, frozen=True):
     """The outcome for one URL. ``reason`` is None on success."""
 
@@ -159,6 +179,8 @@ class UrlOutcome(Response, frozen=True):
     relayed: RelayedOutput | None = None
     #: Whether an HTML document has its ``</html>``. None for any other response, and in results stored before 0.7.0.
     has_closing_tag: bool | None = None
+    #: None if the page is evidently the site's own, and in results stored before 0.8.0.
+    look: Look | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:
         """Return all content references, in order."""

@@ -185,6 +185,12 @@ def host_of(url: str) -> str:
     return canonical(url).split("/", 3)[2]
 
 
+def is_same_site(one: str, other: str) -> bool:
+    """Return whether two canonical URLs have the same host, or one has a subdomain of the other's."""
+    first, second = ("." + url.partition("://")[2].partition("/")[0].removeprefix("www.") for url in (one, other))
+    return first.endswith(second) or second.endswith(first)
+
+
 def is_same(one: str, other: str) -> bool:
     """Return whether two URLs are equivalent, ignoring trailing slashes. Invalid URLs never are."""
     if "\\" in one + other:  # parsers disagree on whether it is a slash or part of the host

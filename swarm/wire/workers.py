@@ -21,6 +21,8 @@ AWAITING_FUNDING: Final = "awaiting_funding"
 UNPAID: Final = "unpaid"
 #: The code of a worker that fails calls which other workers complete, and of its alert.
 FUNCTION_FAILS: Final = "worker_fails_function"
+#: A worker is excluded from a site, because other workers get the pages that it does not.
+SITE_FAILS: Final = "worker_fails_site"
 #: The code of a failure that is not final yet. Its hint is the same for all calls of a function.
 CALL_RETRIED: Final = "call_retried"
 

@@ -401,7 +401,8 @@ class Dispatch:
 
 def _log_refusal(context: dict[str, Any], settled: Settled) -> None:
     details = (settled.error and settled.error.details) or {}
-    if details.get("status") == Status.CANCELLED:  # which is routine
+    is_doubted = settled.error is not None and settled.error.code == RefusalCode.RESULT_DOUBTED
+    if is_doubted or details.get("status") == Status.CANCELLED:  # which is routine
         log.info("result_not_needed", **context)
     else:
         log.warning("outcome_refused", **context)

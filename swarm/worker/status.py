@@ -15,6 +15,7 @@ import trio
 from swarm import __version__
 from swarm.process.portable import replace_file
 from swarm.wire.credit import CreditView
+from swarm.wire.workers import Stall
 
 STATUS_FILE: Final = "status.json"
 REFRESH_INTERVAL_S: Final = 1.0
@@ -70,6 +71,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
         bytes_sent: the bytes that they have sent.
         tasks_by_gossip: how many of ``tasks_received`` it claimed because of an announcement.
         credit: the root's totals of its accepted tasks, or None if they are unknown.
+        faults: the functions and sites that the root keeps from this worker, because only it fails on them.
     """
 
     state: State = "connecting"
@@ -106,6 +108,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     tasks_received: int = 0
     tasks_by_gossip: int = 0
     credit: CreditView | None = None
+    faults: tuple[Stall, ...] = ()
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""
@@ -124,6 +127,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
             peer_remedy=None,
             receives_gossip=False,
             jobs=(),
+            faults=(),
             tasks_running=0,
             left_jobs=0,
             memory_bytes=None,

@@ -135,6 +135,7 @@ class StatusSource:
             status,
             version=__version__,
             credit=self._get_credit(),
+            faults=self._machine.faults,
             jobs=() if children is None else tuple(self._list_jobs(children)),
             code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
             left_jobs=len(self._machine.hello.filter.left_jobs) if self._machine.hello.filter else 0,

@@ -38,7 +38,8 @@ def test_robots_txt_is_fetched_through_the_proxy_and_does_not_affect_other_jobs(
 
 def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scene: Scene) -> None:
     def item(request: ReceivedRequest) -> bytes:
-        return reply(request.target.encode()) if "s3cret" in request.headers.get("cookie", "") else redirect("/")
+        page = reply(request.target.replace("/", " ").encode())
+        return page if "s3cret" in request.headers.get("cookie", "") else redirect("/")
 
     items = {f"/item/{number}": item for number in range(20)}
     links = "".join(f"<a href={path}>item</a>" for path in items).encode()

@@ -70,6 +70,7 @@ PERMISSIONS: dict[Actor, set[Transition]] = {
         Transition.FAIL,
         Transition.EXPIRE,
         Transition.UNFUND,
+        Transition.REPLAY,
     },
     Actor.OPERATOR: {
         Transition.RELEASE,

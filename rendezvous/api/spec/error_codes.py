@@ -55,6 +55,8 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
         _C.RESULT_DIFFERS,
         _C.RESULT_MISMATCH,
         _C.RESULT_REFUTED,
+        _C.RESULT_HELD,
+        _C.RESULT_DOUBTED,
         _C.RESULT_UNREADABLE,
         _C.SIGNATURE_INVALID,
         _C.STORE_FULL,

@@ -19,10 +19,11 @@ from rendezvous.ledger.crawler.frontier.pages import Page, read_origins
 from rendezvous.ledger.crawler.frontier.queue import BATCH_SIZE, Frontier, Link
 from rendezvous.ledger.crawler.frontier.visit import Visit
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.ops import ChangeRules
+from rendezvous.ledger.models.ops import UNFOLLOWED, ChangeRules
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.blame import awaits_opinion
 from rendezvous.ledger.tasks.request_options import request_of
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.crawler.links.skips import PROBLEMS
@@ -101,6 +102,9 @@ def _visit(batch: Batch, page: Page, task: TaskRow | None) -> TaskId | None:
     rechecked: TaskId | None = page.origin.body.get("meta", {}).get(RECHECK_KEY)
     if task.job not in batch.crawls or rechecked is not None:
         return rechecked
+    is_start = not page.origin.body.get("spec", {}).get("depth")
+    if is_start and report.look is not None and awaits_opinion(batch.tx, task, report.look):
+        return UNFOLLOWED  # a portal would become part of the crawl's scope
     return Visit(Frontier(batch, task, page.origin), page).process()
 
 

@@ -7,7 +7,7 @@ group in one transaction. An ``Operation[T]`` returns a ``T``. Expected rejectio
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from msgspec import field
@@ -16,7 +16,7 @@ from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.policy.eligibility import WorkerFacts
 from rendezvous.policy.families import PLUGIN, FamilyRules
 from swarm.content.calls import CODE_KIND
-from swarm.content.manifest import ContentRef
+from swarm.content.manifest import ContentRef, Look
 from swarm.content.outlinks import Fingerprint
 from swarm.content.steps import Progress, Step
 from swarm.model import Actor, Address, Cid, JobId, Refusal, Settle, Status, TaskId, Transition, Via, Wei
@@ -117,11 +117,15 @@ class SubmitResult(Value, frozen=True, kw_only=True):
     tasks: tuple[tuple[TaskId, bool], ...]
 
 
+#: The links were ignored, because another worker must first confirm that the start URL leads to another site.
+UNFOLLOWED: Final = "unfollowed"
+
+
 class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     """Add a crawled page's links to the frontier, before its task is completed.
 
-    Returns the task that already has the same page, the task itself if it was redirected out of scope, or None. The
-    fields are those of ``swarm.content.outlinks.Outlinks``. Links that are not canonical URLs are ignored.
+    Returns the task that already has the same page, the task itself if it was redirected out of scope, ``UNFOLLOWED``
+    or None. The fields are those of ``swarm.content.outlinks.Outlinks``. Links that are not canonical URLs are ignored.
     """
 
     worker: WorkerRef
@@ -142,6 +146,8 @@ class Follow(Operation[TaskId | None], frozen=True, kw_only=True):
     progress: Progress | None = None
     translations: tuple[str, ...] = ()
     scripted: tuple[str, ...] = ()
+    #: See ``UrlOutcome.look``.
+    look: Look | None = None
 
 
 class ChangeRules(Operation[tuple[int, str | None] | Refusal], frozen=True, kw_only=True):
@@ -235,6 +241,10 @@ class DoneItem(Value, frozen=True, kw_only=True):
     change: str | None = None
     #: The task's detail if the baseline had these rows under another URL.
     baseline_detail: str | None = None
+    #: See ``UrlOutcome.look``.
+    look: Look | None = None
+    #: What the comparison of this page with another worker's has shown, for the job's report.
+    note: str = ""
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

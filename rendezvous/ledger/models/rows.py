@@ -27,7 +27,8 @@ class Loss:
         restarted: True if the worker restarted, and False if the lease expired.
         boot: the boot ID that held the lease, if recorded.
         is_ignored: True if the loss does not count against the task (see ``retry.MAX_NEW_SUSPECTS``).
-        is_failure: True if the worker reported a failure.
+        is_failure: True if the worker reported a failure, or a page that was doubted.
+        outcome: for a page, the failure's reason or the key of its look.
     """
 
     worker: int
@@ -36,6 +37,7 @@ class Loss:
     boot: str | None = None
     is_ignored: bool = False
     is_failure: bool = False
+    outcome: str = ""
 
 
 def decode_losses(text: str | None) -> list[Loss]:
@@ -116,7 +118,7 @@ class TaskRow(msgspec.Struct, gc=False):
         return [loss for loss in decode_losses(self.lost) if not loss.is_failure]
 
     def failures(self) -> list[Loss]:
-        """Return the latest failure of each worker that has failed this call, or could not reach this page."""
+        """Return the latest failure of each worker that has failed this task, or whose page was doubted."""
         return [loss for loss in decode_losses(self.lost) if loss.is_failure]
 
     def add_loss(self, loss: Loss) -> None:

@@ -12,10 +12,10 @@ from typing import Final
 from cachetools import LRUCache
 
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.policy.blame import JobEvidence, SiteEvidence
 from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.policy.order import Shares
 from rendezvous.policy.programs import LocalPrograms
-from rendezvous.policy.reachability import SiteReach
 from rendezvous.policy.resources import RoomKeepers
 from rendezvous.policy.versions import WORKER
 
@@ -47,8 +47,9 @@ class LiveWorkers:
         self.accepted: Final[dict[int, int]] = {}
         #: The (job, fault scope, worker) of recent results. Each is also stored with None, which means any job.
         self.proven: Final[LRUCache[tuple[int | None, str | None, WorkerRef], bool]] = LRUCache(_MAX_PROVEN)
-        #: The workers that do and do not reach each recent host, by its number.
-        self.reach: Final[LRUCache[int, SiteReach]] = LRUCache(_MAX_SITES)
+        #: The outcomes of recent pages, by the number of their job, and by those of their job and host.
+        self.job_evidence: Final[LRUCache[int, JobEvidence]] = LRUCache(_MAX_SITES)
+        self.site_evidence: Final[LRUCache[tuple[int, int], SiteEvidence]] = LRUCache(_MAX_SITES)
         #: The time by which workers should have reconnected after this root's start or last stall.
         self.reconnect_by: float | None = None
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
@@ -86,7 +87,7 @@ class LiveWorkers:
         if self.reconnect_by is not None:
             self.reconnect_by += by_s
         self.leases_s.clear()
-        self.reach.clear()
+        self.site_evidence.clear()
         self.other_work = None
 
     def remove(self, worker: WorkerRef) -> None:

@@ -20,6 +20,7 @@ from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_live, not_found
+from rendezvous.ledger.tasks.blame import list_own_exclusions
 from rendezvous.ledger.tasks.cookies import attach_secrets
 from rendezvous.ledger.tasks.failures import expire, fail_if_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
@@ -34,6 +35,7 @@ from swarm.content.calls import CODE_KIND, LOCAL_KIND, is_call
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
+from swarm.wire.workers import Stall
 
 #: Request bodies grow by a third in JSON, and a worker accepts 4 MiB per response.
 _MAX_BODY_BYTES_PER_POLL: Final = 2 * 1024 * 1024
@@ -232,8 +234,12 @@ def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:
         retry_after_s=poll.retry_after_s,
         outdated=poll.outdated,
         at_limit=poll.at_limit,
-        faults=list_own_faults(tx, poll.worker.n) if poll.op.want or poll.op.offers else (),
+        faults=_list_faults(tx, poll.worker.n) if poll.op.want or poll.op.offers else (),
     )
+
+
+def _list_faults(tx: Transaction, worker: int) -> tuple[Stall, ...]:
+    return (*list_own_faults(tx, worker), *list_own_exclusions(tx, worker))
 
 
 def _attach_ious(tx: Transaction, poll: PollState) -> tuple[TaskOutcome, ...]:

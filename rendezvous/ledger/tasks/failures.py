@@ -28,9 +28,7 @@ HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
 """)
-#: A retry is queued one priority lower, behind even a crawl's demoted links, so that failing pages do not delay new
-#: ones.
-_MOVE_TO_BACK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
+_SET_RANK: Final = Sql("UPDATE tasks SET rank = :rank WHERE seq = :seq")
 _SET_REPORT: Final = Sql("UPDATE task_bodies SET report = :report WHERE seq = :seq")
 #: A worker whose result awaits confirmation must not confirm it.
 _RECENTLY_HELD: Final = Sql("SELECT worker, at FROM first_results WHERE seq = :seq AND at > :since")
@@ -82,9 +80,15 @@ def fail(
         tx.transition(row, manual or Transition.FAIL, Status.FAILED, by, who=who, reason=reason, detail=row.detail)
     else:
         row.wake_at = tx.now + delay_s
+        # A retry is queued one priority lower, behind even a crawl's demoted links, so that it delays no new page.
         if row.requirements.fault_scope is None:  # retried calls have queues of their own, which must not pile up
-            tx.db.write(_MOVE_TO_BACK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
+            tx.db.write(_SET_RANK, [{"rank": rank(row.priority - 1, row.wake_at), "seq": row.seq}])
         tx.transition(row, manual or Transition.RETRY, Status.WAITING, by, who=who, reason=reason, detail=row.detail)
+
+
+def restore_rank(tx: Transaction, row: TaskRow) -> None:
+    """Give a retried task the place in its queue that it had when it was submitted."""
+    tx.db.write(_SET_RANK, [{"rank": rank(row.priority, row.created_at), "seq": row.seq}])
 
 
 def set_report(tx: Transaction, row: TaskRow, report: str | None) -> None:

@@ -33,6 +33,7 @@ from rendezvous.ledger.tasks.assignee import (
     repeated_release,
     repeated_result,
 )
+from rendezvous.ledger.tasks.blame import review_failure, review_page
 from rendezvous.ledger.tasks.call_checks import check_failure, judge_result
 from rendezvous.ledger.tasks.failures import (
     fail,
@@ -56,7 +57,6 @@ from rendezvous.ledger.tasks.spot_checks import (
     reject_result,
     reset_streaks,
 )
-from rendezvous.ledger.tasks.unreachable import record_completed_page, requeue_failed_page
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from rendezvous.policy.slow_hosts import SLOW_S
 from swarm.content.calls import RESULT_KEY
@@ -303,8 +303,6 @@ def _handle_call_result(tx: Transaction, poll: PollState, row: TaskRow, item: Do
 
 def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
     worker = poll.worker
-    if row.requirements.rules.depends_on_site and item.refuted is None:
-        record_completed_page(tx, worker, row)
     is_held = item.waits is not None and row.status is Status.ACTIVE and not row.requirements.prepaid
     poll.earned = poll.earned or (is_held and row.on_channels)  # the voucher follows in a later poll
     if item.refuted is not None:
@@ -315,6 +313,11 @@ def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: Do
         return fail_disputed(tx, worker, row, item.disputed)
     if is_held:
         return hold_for_confirmation(tx, worker, row, item)
+    if row.requirements.rules.depends_on_site:
+        reviewed = review_page(tx, worker, row, item, name=poll.worker_name)
+        if isinstance(reviewed, Refusal):
+            return reviewed
+        item = reviewed
     return _accept(tx, poll, row, item)
 
 
@@ -339,6 +342,8 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     row.lease_until = None
     doubts = read_unchecked_pages(row.detail) if row.detail else ()
     _describe_completion(row, item)
+    if item.note:
+        row.detail = f"{item.note}; {row.detail}" if row.detail else item.note
     row.detail = add_unchecked_pages(row.detail, doubts)
     row.accepted = tx.now  # any spot check has already passed
     if item.manifest is not None:
@@ -444,7 +449,7 @@ def _requeue_elsewhere(tx: Transaction, poll: PollState, row: TaskRow, item: Fai
     """Record a failure. Return True if the task was requeued, because its worker is suspected or is being checked."""
     worker, rules = poll.worker, row.requirements.rules
     if rules.depends_on_site:
-        return requeue_failed_page(tx, worker, row, item, name=poll.worker_name)
+        return review_failure(tx, worker, row, item, name=poll.worker_name)
     return rules.returns_value and (record_failure(tx, worker, row, item) or check_failure(tx, worker, row, item))
 
 

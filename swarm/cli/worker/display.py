@@ -53,6 +53,7 @@ SENTENCES: Final[Sentences] = {
     "executor_broke": "A task of the kind {kind} raised an exception.",
     "executor_left_out": "The plugin for {kind} tasks is not used: {why}",
     "function_fails": "The root reports that {reason}",
+    "site_fails": "The root reports that {reason}",
     "functions_restored": "The root gives this worker calls of all its functions again.",
     "invite_suspended": "Waiting to join, because {reason}",
     "job_left": "Left the job {job}, because {reason}.",
@@ -171,6 +172,13 @@ def describe_peer_problem(status: WorkerStatus) -> str | None:
         return None
     event = {"event": "root_peer_unreachable", "level": "info", "reason": status.peer_problem}
     return describe_worker_event(event | {"hint": status.peer_remedy})
+
+
+def describe_faults(status: WorkerStatus) -> str | None:
+    events = (
+        {"event": "site_fails", "level": "info", "reason": one.message, "hint": one.hint} for one in status.faults
+    )
+    return "\n".join(filter(None, map(describe_worker_event, events))) or None
 
 
 def describe_sites(status: WorkerStatus) -> str | None:

@@ -61,6 +61,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         describe_arrivals,
         describe_connections,
         describe_credit,
+        describe_faults,
         describe_network,
         describe_out_of_reach,
         describe_peer_problem,
@@ -85,7 +86,7 @@ def _describe(saved: WorkerStatus, age_s: float | None) -> Iterator[str | None]:
         yield from describe_summary(saved) or [CONNECTING]
         yield from (describe_network(saved), describe_connections(saved), describe_out_of_reach(saved))
         yield from (describe_arrivals(saved), describe_credit(saved))
-        yield from (describe_peer_problem(saved), describe_sites(saved), describe_reason(saved))
+        yield from (describe_peer_problem(saved), describe_faults(saved), describe_sites(saved), describe_reason(saved))
         yield from describe_usage(saved)
         if saved.summary:
             yield format_status_line(saved)

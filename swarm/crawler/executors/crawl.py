@@ -21,6 +21,7 @@ from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.crawler.executors.cut_pages import CutCheck
 from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
+from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.pagination import announces_more, read_headers
 from swarm.crawler.executors.render import read_page
@@ -225,7 +226,12 @@ async def _parse_and_store(
     tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
     outlinks = _add_header_link(outlinks, page)
-    return await _store_parsed(page, parsed, outlinks, spec, tools)
+    outcome = await _store_parsed(page, parsed, outlinks, spec, tools)
+    if not outlinks.names:  # a sitemap or a feed
+        return outcome
+    rows = parsed.records if parsed.found else b""
+    look = describe_look(task, page, rows, missing=spec.extract.keys() - parsed.found, links=outlinks.links)
+    return msgspec.structs.replace(outcome, look=look)
 
 
 async def _store_if_unparsable(capture: Capture, spec: CrawlSpec, tools: Tools) -> UrlOutcome | None:

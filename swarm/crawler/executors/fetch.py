@@ -15,6 +15,7 @@ from msgspec import Meta
 from swarm.content.manifest import UrlOutcome
 from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
 from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.parsing.parser import Parsed
 from swarm.executors.base import Capture, Execution, Tools
@@ -54,7 +55,7 @@ class Fetch:
             if task.request is not None and task.request.login is not None:
                 check_login(capture, task.request)
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
-            return await store_page(page, tools, {})
+            return await store_page(page, tools, {}, look=describe_look(task, page, b""))
 
         return await each_url(task, tools, process)
 

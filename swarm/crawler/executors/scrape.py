@@ -16,6 +16,7 @@ from swarm.content.manifest import UrlOutcome
 from swarm.crawler.executors.cut_pages import CutCheck
 from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.extract.parse import check_selectors
@@ -115,7 +116,9 @@ class Scrape:
                 tools.losses.update(parsed.losses)
                 if not parsed.found:
                     empty.add(capture.url)
-                return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count)
+                rows = parsed.records if parsed.found else b""
+                look = describe_look(task, page, rows, missing=spec.extract.keys() - parsed.found)
+                return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count, look=look)
 
             return await each_url(
                 task, tools, lambda page: self._notices.watch(task, page, tools, process(page), empty)

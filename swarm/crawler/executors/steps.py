@@ -21,6 +21,7 @@ from swarm.content.steps import AUTO_LIST, DETAIL_URL, Step, add_model, add_patt
 from swarm.crawler.executors.each_url import check_status, outcome_of, store_page
 from swarm.crawler.executors.end_probe import ProbedPage
 from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.pagination import Pagination, list_cursors
 from swarm.crawler.executors.render import get_request_failure, read_page
 from swarm.crawler.executors.row_links import check_detail_page, list_row_steps, read_base_url, store_file
@@ -154,7 +155,8 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
     fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
-    return await store_page(capture, tools, contents, record_count=count, **fields)
+    look = describe_look(task, capture, records, missing=spec.selectors.keys() - parsed.found, steps=outlinks.steps)
+    return await store_page(capture, tools, contents, record_count=count, look=look, **fields)
 
 
 async def _probe(

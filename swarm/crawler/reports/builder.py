@@ -35,7 +35,7 @@ from swarm.formatting.counts import number_of
 from swarm.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.storage.scratch import DiskSet
-from swarm.stored_text import read_error_reasons, read_unchecked_pages
+from swarm.stored_text import read_error_reasons, read_excluded_workers, read_unchecked_pages, read_unverified_pages
 from swarm.wire import RECHECK_KEY
 
 if TYPE_CHECKING:
@@ -93,6 +93,7 @@ class ReportBuilder:
         self._opt_outs: Counter[str] = Counter()
         self._guesses: Counter[str] = Counter()
         self._unchecked: Counter[str] = Counter()
+        self._exclusions: set[str] = set()
         self._fields_with_values: set[str] = set()
         self._inspected: list[JobFinding] = []
 
@@ -118,6 +119,7 @@ class ReportBuilder:
         self._siblings.add(result)
         if result.detail:
             self._add_checks(result, result.detail)
+            self._add_comparison(result, result.detail)
         if result.problem is not None:
             self.count(catalog.UNREADABLE, f"{url}: {result.problem}")
         elif result.cid is None or result.reason == Reason.OPTED_OUT:
@@ -146,6 +148,14 @@ class ReportBuilder:
             added = max(count - self._unchecked[worker], 0)
             self._unchecked[worker] += added
             self.count(catalog.UNCHECKED_ROWS, f"worker {worker}", added)
+
+    def _add_comparison(self, result: Result, detail: str) -> None:
+        """Count what the root has learnt about a worker by comparing this page."""
+        if result.cid is None:
+            return
+        self._exclusions.update(read_excluded_workers(detail))
+        for worker, count in read_unverified_pages(detail):
+            self.count(catalog.UNVERIFIED_PAGES, f"a page of worker {worker}", count)
 
     def _add_failures(self, result: Result) -> None:
         self._failures.withdraw(result.task)
@@ -342,6 +352,8 @@ class ReportBuilder:
         return (kind.create(count, example, job=self.job.id) for kind, (count, example) in counts.items())
 
     def _list_row_notes(self) -> Iterator[JobFinding]:
+        for statement in sorted(self._exclusions):
+            yield catalog.EXCLUDED_WORKERS.create(statement=statement)
         for purpose in filter(self._opt_outs.get, PURPOSES):
             yield catalog.OPT_OUTS.create(self._opt_outs[purpose], purpose=purpose)
         if self._guesses:

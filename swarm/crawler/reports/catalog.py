@@ -80,6 +80,11 @@ REPLACED_PAGES: Final = _gap(
     "{count} returned one and the same response, although similar URLs have their own rows",
     "the site may be limiting requests; run the job again with a lower `--rate`",
 )
+UNVERIFIED_PAGES: Final = _gap(
+    "unverified_pages",
+    "{count} may come from a filter or a portal: another worker got a different page",
+    "run the job again, with a third worker or without the one that is named",
+)
 PARTIAL_DATA: Final = _gap(
     "partial_page",
     "{count} reported errors beside the data, so rows or values may be missing",
@@ -243,6 +248,9 @@ ENDED_EARLY: Final = _doubt(
 )
 
 DUPLICATES: Final = _note("duplicate", "{count} dropped", "override: `--disable-guard duplicates`", "duplicate page")
+EXCLUDED_WORKERS: Final = _note(
+    "excluded_worker", "{statement}", "its pages were fetched again; ask its owner to check its network and its limits"
+)
 OUT_OF_SCOPE: Final = _note("out_of_scope", "{count} dropped: redirected to a URL that --scope or --exclude rejects")
 NOT_DOWNLOADED: Final = _note(
     "not_downloaded", "{count} not downloaded: the selectors cannot read the content type", noun="file"

@@ -25,7 +25,7 @@ from swarm.protocol.poll import (
     WakeUpPush,
 )
 from swarm.wire import ErrorBody
-from swarm.wire.workers import DUPLICATE_IDENTITY, Stall
+from swarm.wire.workers import DUPLICATE_IDENTITY, SITE_FAILS, Stall
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake
@@ -71,7 +71,6 @@ async def poll_loop(
         ApiError: the root has permanently rejected this worker.
     """
     sessions = api.sessions
-    faults: tuple[Stall, ...] = ()
     while True:
         if api.sessions != sessions:
             sessions = api.sessions
@@ -96,7 +95,7 @@ async def poll_loop(
             apply(machine.handle_rejection(error, clock()))
         else:
             machine.resume(DUPLICATE_IDENTITY.code)
-            faults = _report_faults(faults, response)
+            machine.faults = _report_faults(machine.faults, response)
             on_response(response)
             boot = machine.boot
             apply(machine.handle_response(response, clock()))
@@ -107,13 +106,15 @@ async def poll_loop(
 
 
 def _report_faults(known: tuple[Stall, ...], response: PollResponse) -> tuple[Stall, ...]:
-    """Log the changes in the functions that this worker is blamed for, and return them."""
+    """Log the changes in the functions and sites that this worker is blamed for, and return them."""
     if not (response.faults or response.grants):  # the root may not have checked
         return known
     for fault in response.faults:
         if fault not in known:
-            log.warning("function_fails", reason=fault.message, todo=fault.hint)
-    if known and not response.faults:
+            log.warning(
+                "site_fails" if fault.code == SITE_FAILS else "function_fails", reason=fault.message, todo=fault.hint
+            )
+    if not response.faults and any(fault.code != SITE_FAILS for fault in known):
         log.info("functions_restored")
     return response.faults
 

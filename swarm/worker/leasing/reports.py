@@ -23,6 +23,7 @@ TRANSIENT: Final = frozenset(
         RefusalCode.IPFS_UNAVAILABLE,
         RefusalCode.STORE_FULL,
         RefusalCode.RATE_LIMITED,
+        RefusalCode.RESULT_HELD,
         RefusalCode.SHUTTING_DOWN,
         RefusalCode.INTERNAL,
     }
@@ -124,12 +125,7 @@ class ReportQueue:
             if outcome is not None and error is None:
                 yield self._settle(entry, Verdict.TAKEN, status=outcome.status, iou=iou)
             elif error is None or error.code in TRANSIENT:
-                delay_s = backoff_delay(RETRY_DELAY_S, MAX_RETRY_DELAY_S, retries=report.tries)
-                retry_after_s = (error.retry_after_s if error else None) or 0.0
-                report.not_before = now + max(delay_s, min(retry_after_s, MAX_RETRY_AFTER_S))
-                report.tries += 1
-                if self._reports.get((entry.task, entry.fence)) is report:
-                    self._retrying.add((entry.task, entry.fence))
+                self._postpone(report, error, now)
             elif error.code == RefusalCode.RESULT_UNREADABLE and isinstance(entry, Done):
                 yield self._settle(entry, Verdict.UNREADABLE, error=error)
             elif error.code == RefusalCode.SIGNATURE_INVALID and isinstance(entry, Done) and entry.proof:
@@ -139,6 +135,18 @@ class ReportQueue:
             else:
                 stale = error.code in STALE and isinstance(entry, Done)
                 yield self._settle(entry, Verdict.STALE if stale else Verdict.REFUSED, error=error, iou=iou)
+
+    def _postpone(self, report: Report, error: ErrorBody | None, now: float) -> None:
+        key = (report.entry.task, report.entry.fence)
+        retry_after_s = min((error.retry_after_s if error else None) or 0.0, MAX_RETRY_AFTER_S)
+        if error is not None and error.code == RefusalCode.RESULT_HELD:  # nothing is wrong, so there is no backoff
+            report.not_before = now + (retry_after_s or RETRY_DELAY_S)
+            return
+        delay_s = backoff_delay(RETRY_DELAY_S, MAX_RETRY_DELAY_S, retries=report.tries)
+        report.not_before = now + max(delay_s, retry_after_s)
+        report.tries += 1
+        if self._reports.get(key) is report:
+            self._retrying.add(key)
 
     def isolate(self, batch: Iterable[Report], error: ErrorBody) -> Iterator[Settled]:
         """Resend the reports of a malformed poll one at a time, and drop a report that fails on its own."""

@@ -100,6 +100,8 @@ class StateMachine(LeaseTable):
         self.task_limit: int | None = None
         #: The worker has got a signal that its other processes may have got too, so their failures prove nothing.
         self.is_terminated = False
+        #: The functions and sites that the root keeps from this worker.
+        self.faults: tuple[Stall, ...] = ()
         self.live_workers = 0
         self.spread_s = 0.0
         self.roots: tuple[str, ...] = ()

@@ -16,6 +16,7 @@ from swarm.crawler.reports.verdict import raise_for_crawl
 from swarm.errors import SwarmError
 from swarm.jobs.report import JobReport
 from swarm.model import Status
+from swarm.stored_text import describe_excluded_worker, describe_unverified_pages
 from swarm.wire import CrawlRules, CrawlView, decode, encode
 from tests.swarm.crawler.reports.jobs import JOB, build_result
 
@@ -153,3 +154,14 @@ def test_unreadable_numbers_are_counted():
 
     assert (finding.code, finding.severity, finding.count) == ("unreadable_numbers", "doubt", 2)
     assert finding.example.endswith("price is '3 B'")
+
+
+def test_an_excluded_worker_is_named_and_its_accepted_pages_are_a_gap():
+    notes = describe_unverified_pages("carol", 2), describe_excluded_worker("carol", "it got the same page")
+
+    report = build_report(build_result(records=({"price": 1},), detail="; ".join(notes)))
+
+    assert [(gap.code, gap.count, gap.example) for gap in report.gaps] == [
+        ("unverified_pages", 2, "a page of worker carol")
+    ]
+    assert report.find("excluded_worker").message == "worker carol was excluded from the site: it got the same page"

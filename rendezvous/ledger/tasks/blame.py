@@ -1,0 +1,445 @@
+"""Second opinions on pages and failures that a worker may have caused. ``rendezvous.policy.blame`` has the evidence.
+
+A completed task is final: its rows are streamed and its reward is paid at once. An unusual page is therefore judged
+before it is accepted. Its worker keeps it while other pages may still explain it, and otherwise the task moves to
+another worker. A failure is not final, so it can be recorded first and retried once it is refuted.
+
+Each outcome is stored with its task, where the next one is compared with it. Every request still needs a grant, so the
+site's rate does not rise.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Set
+from functools import cached_property
+from itertools import islice
+from typing import Final
+
+from msgspec.structs import replace
+
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
+from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow
+from rendezvous.ledger.state.audit_log import log_action
+from rendezvous.ledger.state.live_workers import declines
+from rendezvous.ledger.state.rules import QUARANTINE
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.failures import HAS_NO_PAGE, release_task, restore_rank
+from rendezvous.ledger.tasks.quarantine import POLICY
+from rendezvous.ledger.tasks.replay import replay_task
+from rendezvous.policy.blame import MAX_ENTRIES, Case, JobEvidence, SiteEvidence, compute_quarantine_s
+from rendezvous.policy.quarantine import start_quarantine
+from rendezvous.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
+from swarm.content.manifest import Look, is_look_key
+from swarm.model import (
+    NETWORK_REASONS,
+    PURPOSE_KINDS,
+    Actor,
+    Reason,
+    Refusal,
+    RefusalCode,
+    Status,
+    Transition,
+    is_retryable,
+)
+from swarm.stored_text import describe_excluded_worker, describe_unverified_pages
+from swarm.wire.workers import SITE_FAILS, Stall, to_line
+
+#: An unusual page waits this long for a sibling, which allows for three turns at the default rate.
+SIBLING_WAIT_S: Final = 3.5
+#: It waits this long for the second opinion on an equal page, and never until the last seconds of its lease.
+OPINION_WAIT_S: Final = 10.0
+LEASE_MARGIN_S: Final = 3.0
+#: Workers with the same fault can agree, but rarely this many in a row.
+MAX_OPINIONS: Final = 3
+#: With this many other workers, a retry rarely returns to the same one, and is kept from it only after it has. Each set
+#: of avoided workers needs a queue that every claim reads, so a list of dead hosts would otherwise slow the root down.
+LARGE_SWARM: Final = 8
+#: The number of sites that a worker's owner is told about.
+MAX_LISTED_SITES: Final = 3
+
+#: These failures happen before the site has handled the request, so even a plugin's task can be repeated.
+_UNREACHED_REASONS: Final = NETWORK_REASONS | {Reason.TLS}
+#: These are the wishes of the site, the requester or the worker's owner, which no other worker may overrule.
+_BINDING_REASONS: Final = frozenset(
+    {Reason.BLOCKED, Reason.ROBOTS, Reason.OPTED_OUT, Reason.BAD_SPEC, Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED}
+)
+_OWNER_HINT: Final = "check this machine for a web filter, a sign-in portal, a proxy or a low limit, and read its log"
+
+_OPEN_TASKS: Final = Sql("""
+    SELECT (SELECT coalesce(sum(ready_count), 0) FROM lanes WHERE host = :host),
+        (SELECT count(*) FROM tasks JOIN lanes ON lanes.n = tasks.lane WHERE status = 'active' AND lanes.host = :host)
+""")
+
+
+def review_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem, *, name: str) -> DoneItem | Refusal:
+    """Return a result if it may be accepted, possibly with a note for the requester."""
+    site = _get_site(tx, row)
+    look = item.look
+    if look is not None and (item.same_as == UNFOLLOWED or not (item.agreed or item.alone or site.add_look(look))):
+        return _Review(tx, site, worker.n, row, name).judge_page(item, look)
+    site.held.pop(row.fence, None)
+    site.add_page(worker.n, granted_at=row.granted_at or tx.now, now=tx.now)
+    if row.lost is None and not site.postponed:
+        return item
+    review = _Review(tx, site, worker.n, row, name)
+    review.reopen_postponed()
+    return review.overrule(item)
+
+
+def review_failure(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem, *, name: str) -> bool:
+    """Record a failure. Return True if the page has moved to another worker, without using an attempt."""
+    if item.retry_after_s is not None or item.reason in _BINDING_REASONS:
+        return False
+    if row.requirements.kind not in PURPOSE_KINDS and item.reason not in _UNREACHED_REASONS:
+        return False
+    return _Review(tx, _get_site(tx, row), worker.n, row, name).judge_failure(item)
+
+
+def awaits_opinion(tx: Transaction, row: TaskRow, look: Look) -> bool:
+    """Return whether a start page redirects to another site, and another worker should confirm that."""
+    if not look.is_redirect or row.worker is None:
+        return False
+    site = _get_site(tx, row)
+    review = _Review(tx, site, row.worker, row, "")
+    if any(opinion.outcome.startswith(f"{look.layout}/") for opinion in review.opinions):
+        return False
+    return len(review.opinions) < MAX_OPINIONS and bool(
+        review.untried and (review.opinions or site.job.can_afford_doubt)
+    )
+
+
+def list_own_exclusions(tx: Transaction, worker: int) -> tuple[Stall, ...]:
+    """Describe the sites that a worker is blamed on, to its owner."""
+    blamed = (
+        Stall(
+            code=SITE_FAILS,
+            message=to_line(f"this worker gets no pages of {tx.hosts.host(host).host}: {record.quarantined_why}"),
+            hint=_OWNER_HINT,
+        )
+        for host, record in tx.rule_cache.records(worker).items()
+        if record.quarantined_by == POLICY and record.is_quarantined(tx.now)
+    )
+    return tuple(islice(blamed, MAX_LISTED_SITES))
+
+
+def _get_site(tx: Transaction, row: TaskRow) -> SiteEvidence:
+    job = tx.fleet.job_evidence.get(row.job)
+    if job is None:
+        job = tx.fleet.job_evidence[row.job] = JobEvidence()
+    site = tx.fleet.site_evidence.get((row.job, row.host))
+    if site is None:
+        site = tx.fleet.site_evidence[row.job, row.host] = SiteEvidence(job)
+    return site
+
+
+class _Review:
+    """The judgement of one report."""
+
+    def __init__(self, tx: Transaction, site: SiteEvidence, worker: int, row: TaskRow, name: str) -> None:
+        self._tx = tx
+        self._site = site
+        self._job = site.job
+        self._worker = worker
+        self._row = row
+        self._name = name
+        self._is_served = worker in site.served
+        self._tried = {opinion.worker for opinion in row.failures()}
+        #: The other workers' outcomes for this task.
+        self.opinions = [opinion for opinion in row.failures() if opinion.worker != worker]
+
+    @cached_property
+    def _others(self) -> set[int]:
+        """The other workers that could fetch the page."""
+        row = self._row
+        if not _is_movable(row) or row.status is not Status.ACTIVE:
+            return set()
+        return _sample_available(self._tx, row, self._worker)
+
+    @property
+    def untried(self) -> set[int]:
+        """Those of them that have not fetched it yet."""
+        return self._others - self._tried if len(self._tried) < MAX_HANDOVERS else set()
+
+    def judge_failure(self, item: FailedItem) -> bool:
+        """See ``review_failure``."""
+        site, row = self._site, self._row
+        is_transient = is_retryable(item.reason, item.retryable)
+        case = site.open_case(self._worker, item.reason, name=self._name, is_transient=is_transient)
+        self._add_outcome(case)
+        site.served.discard(self._worker)
+        was_sample = self._close_samples()
+        is_confirmed = self._is_served and self._confirm(case)
+        if not self._others:
+            return False
+        if not (is_confirmed or self._worker in self._tried) and self._needs_opinion(case, was_sample=was_sample):
+            self._move(case, reason=item.reason, detail=f"{item.detail} (worker {self._name})".lstrip())
+            return True
+        if not site.served and case not in site.postponed:
+            site.postponed.append(case)
+        row.add_loss(Loss(self._worker, self._tx.now, is_failure=True, outcome=case.outcome))
+        if is_transient and (self._worker in self._tried or len(self._others) < LARGE_SWARM):
+            _pass_over(self._tx, row, self._worker, self._others)
+        return False
+
+    def _needs_opinion(self, case: Case, *, was_sample: bool) -> bool:
+        site = self._site
+        if not self._is_served and any(is_look_key(opinion.outcome) for opinion in self.opinions):
+            return True  # the page that the other worker got may be right
+        if not self.untried:
+            return False
+        if site.served:
+            is_unsettled = was_sample and not self._is_served and len(self.opinions) < MAX_OPINIONS
+            return is_unsettled or site.is_doubtful(case, now=self._tx.now)
+        return self._is_too_final(case)
+
+    def _is_too_final(self, case: Case) -> bool:
+        """Return whether a failure needs a second opinion, although there is nothing to compare it with."""
+        row, reason = self._row, case.outcome
+        if case.is_transient:
+            is_last = row.attempts + 1 >= row.max_attempts
+            return is_last and not self._site.pages and reason in NETWORK_REASONS and len(self._others) < LARGE_SWARM
+        if self.opinions or reason == Reason.FORBIDDEN:
+            return False
+        # A worker's clock can break TLS, and a crawl ends with its first page.
+        return reason == Reason.TLS or (not self._job.doubts and bool(self._tx.db.rows(HAS_NO_PAGE, job=row.job)))
+
+    def judge_page(self, item: DoneItem, look: Look) -> DoneItem | Refusal:
+        """Accept, hold or move an unusual page."""
+        site, fence = self._site, self._row.fence
+        case = site.open_case(self._worker, look.key, name=self._name)
+        if fence not in site.held:
+            self._add_outcome(case)
+        if item.same_as == UNFOLLOWED and self._row.status is Status.ACTIVE:
+            outcome: DoneItem | Refusal = self._move_page(case)
+        elif self.opinions or case.outcome in self._job.refuted:
+            outcome = self._compare_page(item, case) or self._dispute_page(item, look, case)
+        else:
+            outcome = self._doubt_page(item, look, case)
+        if isinstance(outcome, Refusal) and outcome.code is RefusalCode.RESULT_HELD:
+            site.held.setdefault(fence, self._tx.now)
+        else:
+            site.held.pop(fence, None)
+        return outcome
+
+    def _compare_page(self, item: DoneItem, case: Case) -> DoneItem | None:
+        """Accept a page that agrees with an earlier fetch, or whose worker has the better record."""
+        job = self._job
+        is_served = self._worker in self._site.served
+        is_refuted = case.outcome in job.refuted
+        agreeing = sum(opinion.outcome == case.outcome for opinion in self.opinions)
+        is_last_word = not (self._site.served and self.untried) or agreeing + 1 >= MAX_OPINIONS
+        if (is_served or (is_last_word and not is_refuted)) and self._confirm(case):
+            job.refuted.discard(case.outcome)
+            job.proven.add(self._worker)
+            return self.overrule(item, unless=case.outcome)
+        if is_served and not is_refuted and job.proven.isdisjoint(opinion.worker for opinion in self.opinions):
+            return self.overrule(item)
+        return None
+
+    def _dispute_page(self, item: DoneItem, look: Look, case: Case) -> DoneItem | Refusal:
+        """Judge a page that the earlier fetches do not support."""
+        job = self._job
+        is_refuted = case.outcome in job.refuted
+        is_disputed = is_refuted or any(is_look_key(opinion.outcome) for opinion in self.opinions)
+        if not is_refuted and self._others and (refusal := self._hold(case, is_repeat=case.total > 1)):
+            return refusal
+        if self.untried:
+            if not is_disputed:
+                return self._doubt_page(item, look, case)
+            if is_refuted or len(self.opinions) < MAX_OPINIONS:
+                return self._move_page(case)
+        elif self._worker not in self._tried and self._has_better_worker(is_refuted=is_refuted):
+            return self._move_page(case)
+        if is_disputed:
+            return replace(item, note=describe_unverified_pages(self._name, 1))
+        return self._accept_unverified(item, case)
+
+    def _has_better_worker(self, *, is_refuted: bool) -> bool:
+        proven = self._job.proven
+        return (is_refuted or self._worker not in proven) and not proven.isdisjoint(self._others)
+
+    def _doubt_page(self, item: DoneItem, look: Look, case: Case) -> DoneItem | Refusal:
+        """Judge the first version of a page."""
+        site = self._site
+        if not self.untried:
+            return self._accept_unverified(item, case)
+        if self._others <= site.list_workers(case.outcome) and len(self._others) < LARGE_SWARM:
+            site.confirmed.add(case.outcome)
+        if case.outcome in site.confirmed:
+            is_doubtful = site.is_doubtful(case, now=self._tx.now)
+        elif site.may_doubt_page(case):
+            is_repeat = site.is_repeat(case)
+            if refusal := self._hold(case, is_repeat=is_repeat):
+                return refusal
+            has_siblings = site.pages > 0 or bool(site.held.keys() - {self._row.fence})
+            is_doubtful = is_repeat or has_siblings or look.is_redirect or look.lacks_fields
+        else:
+            is_doubtful = False
+        return self._move_page(case) if is_doubtful else self._accept_unverified(item, case)
+
+    def _accept_unverified(self, item: DoneItem, case: Case) -> DoneItem:
+        key = (self._worker, case.outcome)
+        self._job.unverified[key] = self._job.unverified.get(key, 0) + 1
+        return self.overrule(item) if self._is_served else item
+
+    def _hold(self, case: Case, *, is_repeat: bool) -> Refusal | None:
+        """Ask the worker to report its page again, unless no more evidence is to be expected."""
+        tx, site, row = self._tx, self._site, self._row
+        waited_s = tx.now - site.held.get(row.fence, tx.now)
+        has_crawl_delay = tx.hosts.host(row.host).bucket.unfinished is not None  # the page would hold up its siblings
+        if has_crawl_delay or (row.lease_until or 0.0) < tx.now + LEASE_MARGIN_S:
+            return None
+        if site.awaits_opinion(case.outcome, other_than=row.seq, now=tx.now):
+            limit_s = OPINION_WAIT_S
+        elif is_repeat and site.served:
+            return None
+        else:
+            tx.write()
+            ((ready, active),) = tx.db.rows(_OPEN_TASKS, host=row.host)
+            limit_s = SIBLING_WAIT_S if ready or active > len(site.held.keys() | {row.fence}) else 0.0
+        if waited_s >= limit_s:
+            return None
+        message = "the page waits to be compared with other workers' pages; report it again"
+        return Refusal(RefusalCode.RESULT_HELD, message, min(max(waited_s / 2, 0.05), 1.0))
+
+    def overrule(self, item: DoneItem, *, unless: str = "") -> DoneItem:
+        """Refute the task's earlier outcomes in favour of this result."""
+        notes: list[str] = []
+        for opinion in self.opinions:
+            case = self._site.find_case(opinion.worker, opinion.outcome)
+            if case is not None and case.outcome != unless and self._row.seq in case.tasks:
+                notes += self._refute(case)
+        self._close_samples()
+        return replace(item, note="; ".join(notes)) if notes else item
+
+    def _refute(self, case: Case) -> Iterator[str]:
+        """Move a case's other pages, and blame its worker if that is due. Yield the notes for the requester."""
+        site, job = self._site, self._job
+        site.refute(case, self._row.seq)
+        if not is_look_key(case.outcome):
+            self._retry(case, case.tasks)
+        elif case.outcome not in site.confirmed or case.refutations > 1:
+            if len(job.refuted) < MAX_ENTRIES:
+                job.refuted.add(case.outcome)
+            site.served.discard(case.worker)
+            if accepted := job.unverified.pop((case.worker, case.outcome), 0):
+                yield describe_unverified_pages(case.name, accepted)
+        if site.is_to_blame(case) and (why := _quarantine(self._tx, case, self._row)):
+            yield describe_excluded_worker(case.name, why)
+
+    def reopen_postponed(self) -> None:
+        """Get second opinions on the failures from before the site served this worker."""
+        site = self._site
+        while site.postponed:
+            case = site.postponed.pop()
+            tasks = case.tasks - {self._row.seq}
+            if tasks and site.is_doubtful(case, now=self._tx.now) and self._retry(case, [min(tasks)]):
+                site.request_opinion(case, min(tasks), now=self._tx.now)
+
+    def _retry(self, case: Case, tasks: Iterable[int]) -> bool:
+        """Give a case's failed tasks to other workers at once. Return whether there were any."""
+        tx = self._tx
+        has_moved = False
+        for row in tx.tasks(sorted(tasks)):
+            if (row.worker, row.reason) == (case.worker, case.outcome) and _is_movable(row) and _reopen(tx, row):
+                row.add_loss(Loss(case.worker, tx.now, is_failure=True, outcome=case.outcome))
+                restore_rank(tx, row)
+                _pass_over(tx, row, case.worker)
+                has_moved = True
+        return has_moved
+
+    def _add_outcome(self, case: Case) -> None:
+        row, now = self._row, self._tx.now
+        self._site.add_outcome(case, row.seq, granted_at=row.granted_at or now, now=now)
+
+    def _confirm(self, case: Case) -> bool:
+        """Confirm the earlier outcomes that equal this one. Return whether there are any."""
+        workers = [opinion.worker for opinion in self.opinions if opinion.outcome == case.outcome]
+        if not workers:
+            return False
+        self._close_samples()
+        for worker in (*workers, self._worker):
+            if (agreeing := self._site.find_case(worker, case.outcome)) is not None:
+                self._site.confirm(agreeing, self._row.seq)
+        return True
+
+    def _close_samples(self) -> bool:
+        """Record that this report is the second opinion that a case was waiting for. Return whether there is one."""
+        cases = (self._site.find_case(opinion.worker, opinion.outcome) for opinion in self.opinions)
+        waiting = [case for case in cases if case is not None and case.sample == self._row.seq]
+        for case in waiting:
+            case.sample = None
+        return bool(waiting)
+
+    def _move_page(self, case: Case) -> Refusal:
+        self._move(case, detail=f"another worker checks the unusual page that worker {self._name} got")
+        return Refusal(RefusalCode.RESULT_DOUBTED, "the page is unlike the site's others, so another worker fetches it")
+
+    def _move(self, case: Case, *, detail: str, reason: str | None = None) -> None:
+        tx, row = self._tx, self._row
+        self._site.request_opinion(case, row.seq, now=tx.now)
+        row.add_loss(Loss(self._worker, tx.now, is_failure=True, outcome=case.outcome))
+        _pass_over(tx, row, self._worker, self._others)
+        if row.attempts:
+            restore_rank(tx, row)
+        release_task(tx, row, Actor.ASSIGNEE, reason=reason, detail=detail)
+
+
+def _reopen(tx: Transaction, row: TaskRow) -> bool:
+    """Make a task that has failed pending, if possible. The transition is not written yet, so it may still change."""
+    if row.status is Status.WAITING:
+        row.wake_at = None
+        tx.transition(row, Transition.WAKE, Status.PENDING, Actor.LEDGER)
+        return True
+    return row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is None
+
+
+def _is_movable(row: TaskRow) -> bool:
+    """Return False if a task must not be repeated, is bound to its worker, or was paid before a restore."""
+    return row.max_attempts > 1 and not (row.requirements.has_context or row.requirements.prepaid)
+
+
+def _pass_over(tx: Transaction, row: TaskRow, worker: int, others: Set[int] = frozenset()) -> None:
+    passed_over = row.requirements.passed_over
+    if others <= passed_over:  # all of them have tried it too, so they take turns
+        passed_over -= others
+    row.passed_until = tx.now + PASSED_OVER_S
+    tx.hosts.place(row, passed_over=passed_over | {worker})
+
+
+def _sample_available(tx: Transaction, row: TaskRow, worker: int) -> set[int]:
+    """Return enough of the other workers that could run a page for the rules to decide as they would with all of them.
+
+    Listing all of them would hold up the ledger's writer in a large swarm.
+    """
+    tried = {opinion.worker for opinion in row.failures()}
+    barred = (row.requirements.passed_over - tried) | row.requirements.declined_by | {worker}
+    excluded = tx.rule_cache.list_excluded(row.requirements) | tx.rule_cache.list_barred_from(row.host_name)
+    excluded |= {tx.worker_by_number(number).ref for number in barred}
+
+    def iter_available() -> Iterator[WorkerRef]:
+        for ref, facts in tx.fleet.iter_eligible(row.requirements, now=tx.now):
+            if ref not in excluded and not facts.is_stalled and not declines(facts, row.host_name):
+                yield ref
+
+    size = LARGE_SWARM + len(tried | row.requirements.passed_over)
+    return {other.n for other in tx.workers([*islice(iter_available(), size)])}
+
+
+def _quarantine(tx: Transaction, case: Case, row: TaskRow) -> str | None:
+    """Exclude a case's worker from the site, and return the reason. Return None if it is excluded already."""
+    record = tx.rule_cache.record(case.worker, row.host)
+    if record.is_quarantined(tx.now):
+        return None
+    outcome = "the same page" if is_look_key(case.outcome) else f"the error {case.outcome}"
+    why = f"it got {outcome} for URLs that other workers could fetch"
+    record = start_quarantine(record, for_s=compute_quarantine_s(record.quarantines), by=POLICY, why=why, now=tx.now)
+    tx.rule_cache.save_record(case.worker, row.host, record)
+    tx.next(QUARANTINE)
+    ref = tx.worker_by_number(case.worker).ref
+    log_action(
+        tx, who=POLICY, action="quarantined", subject=f"{ref.address}:{ref.instance} on {row.host_name}", why=why
+    )
+    return why

@@ -1,0 +1,156 @@
+"""One of three workers is behind a filter or is broken, and the job still has every row."""
+
+from __future__ import annotations
+
+import csv
+import json
+from collections import Counter
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from harness.forked_parsers import SERVER_VARIABLE
+from harness.patience import TEST_TIMEOUT_S
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
+from harness.scene import Root, Scene, Worker, until
+from harness.services.hardhat import Hardhat
+from harness.services.kubo import running_kubo
+from harness.sites import ReceivedRequest, Site, open_site, redirect, reply
+
+PAGES = 45
+HTML = {"Content-Type": "text/html"}
+CONTACT = "carol@example.org"
+OPTIONS = ("--p2p", "off", "--allow-private", "on")
+FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text")
+SIGN_IN = reply(b"<html><body><h1>Sign in</h1><a href=/terms>Terms</a><a href=/help>Help</a></body></html>", 200, HTML)
+
+Fault = Callable[[ReceivedRequest, Site], bytes]
+
+NETWORK_FAULTS: dict[str, Fault] = {
+    "redirect": lambda request, portal: redirect(f"{portal.url}/login"),
+    "filter": lambda request, _: reply(f"<h1>Web page blocked</h1><p>{request.target}</p>".encode(), 200, HTML),
+    "portal": lambda *_: reply(b"<html><body><h1>Sign in</h1></body></html>", 200, HTML),
+    **{str(status): lambda *_, status=status: reply(b"No", status) for status in (403, 404, 451, 502, 511)},
+}
+#: The parser exits at once, or only when it is connected to a worker.
+BROKEN_PARSER = """
+import os, stat, sys
+if "swarm.crawler.parsing.parser_process" in sys.orig_argv and ({always} or stat.S_ISSOCK(os.fstat(0).st_mode)):
+    os.kill(os.getpid(), 9)
+"""
+
+
+def serve_shop(scene: Scene, fault: Fault | None, *, padding: int = 0, filters_first: bool = False) -> Site:
+    """Serve a shop. The fault replaces Carol's products, or else every page of the first visitor."""
+    visitors: list[str] = []
+    portal = scene.closing.enter_context(open_site({"/login": SIGN_IN}))
+
+    def serve(request: ReceivedRequest) -> bytes:
+        is_home = request.target == "/"
+        contact = request.headers.get("from") or request.headers["user-agent"]
+        visitors.append(contact)
+        if fault and (contact == visitors[0] if filters_first else CONTACT in contact and not is_home):
+            return fault(request, portal)
+        if is_home:
+            body = "".join(f'<a href="/p/{number}">Jug</a>' for number in range(PAGES))
+        else:
+            number = request.target.removeprefix("/p/")
+            body = f'<h1>Jug {number}</h1><b class="price">{number}.50</b><!--{" " * padding}-->'
+        return reply(f"<html><body>{body}</body></html>".encode(), 200, HTML)
+
+    return scene.closing.enter_context(open_site(dict.fromkeys(["/", *(f"/p/{n}" for n in range(PAGES))], serve)))
+
+
+def scrape(scene: Scene, root: Root, site: Site, command: str, *options: str) -> str:
+    """Run a job, check its rows, and return its messages."""
+    table = scene.directory / f"{site.port}.csv"
+    urls = scene.directory / "urls.txt"
+    urls.write_text("".join(f"{site.url}/p/{number}\n" for number in range(PAGES)))
+    source = site.url if command == "crawl" else str(urls)
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+    job = scene.start(f"job-{site.port}", ["swarm", command, source, *FIELDS, "-o", str(table), *options], env=env)
+
+    assert job.wait(TEST_TIMEOUT_S) == 0, job.tail()
+    rows = Counter((row["title"], row["price"]) for row in csv.DictReader(table.read_text().splitlines()))
+    assert rows == {(f"Jug {number}", f"{number}.50"): 1 for number in range(PAGES)}
+    return " ".join(job.log.read_text().split())
+
+
+def start_workers(scene: Scene, root: Root, *options: str, env: dict[str, str] | None = None) -> Sequence[Worker]:
+    carol = scene.worker(root, *OPTIONS, "--name", "carol", "--contact", CONTACT, *options, name="carol", env=env)
+    return [carol, *scene.workers(root, *OPTIONS, names=["alice", "bob"])]
+
+
+def run_paid_jobs(
+    scene: Scene, hardhat: Hardhat, jobs: Sequence[tuple[str, Site]], *options: str, env: dict[str, str] | None = None
+) -> Worker:
+    """Check that each job is right, that it names the broken worker, and that only right pages are paid."""
+    kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
+    with paying_on(hardhat, scene.directory) as paid:
+        root = scene.root(*paid.options, "--allow-private", "on", "--host-rate", "8", "--ipfs", kubo.multiaddr)
+        carol, alice, bob = start_workers(scene, root, *options, env=env)
+        for command, site in jobs:
+            messages = scrape(scene, root, site, command, "--reward", f"{REWARD}wei", "--budget", f"{50 * REWARD}wei")
+            assert "worker carol was excluded from the site" in messages
+
+        tasks = [
+            task for job in root.api.call("GET", "/v1/jobs").ok()["items"] for task in root.api.tasks_of(job["id"])
+        ]
+        homes = [task for task in tasks if task["urls"][0].count("/") == 3]
+        carols = sum(root.api.history(task["id"])[-1]["who"].startswith(carol.address) for task in homes)
+        expected = [carols * REWARD, (PAGES * len(jobs) + len(homes) - carols) * REWARD]
+
+        def read_balances() -> list[int]:
+            return [paid.ether(carol.address), paid.ether(alice.address) + paid.ether(bob.address)]
+
+        until(lambda: sum(read_balances()) >= sum(expected), "the rewards", guard=[root.process])
+        assert read_balances() == expected
+        assert root.api.count_credit() == len(tasks)
+    return carol
+
+
+@pytest.mark.kubo
+def test_filtered_worker_gets_no_row_and_no_reward_accepted(scene: Scene, hardhat: Hardhat) -> None:
+    jobs = [
+        ("submit", serve_shop(scene, NETWORK_FAULTS["filter"])),
+        ("crawl", serve_shop(scene, NETWORK_FAULTS["404"])),
+    ]
+
+    carol = run_paid_jobs(scene, hardhat, jobs)
+
+    until(lambda: json.loads((carol.data / "status.json").read_text()).get("faults"), "the worker's status")
+    status = " ".join(run("swarm-worker", "status", "--data", str(carol.data)).stdout.split())
+    assert f"this worker gets no pages of 127.0.0.1:{jobs[0][1].port}: it got the same page" in status
+
+
+@pytest.mark.exhaustive
+@pytest.mark.kubo
+@pytest.mark.parametrize("command", ["crawl", "submit"])
+def test_each_response_of_a_filter(scene: Scene, hardhat: Hardhat, command: str) -> None:
+    run_paid_jobs(scene, hardhat, [(command, serve_shop(scene, fault)) for fault in NETWORK_FAULTS.values()])
+
+
+@pytest.mark.exhaustive
+@pytest.mark.kubo
+@pytest.mark.parametrize("fault", ["small limit", "killed parser", "no parser"])
+def test_each_fault_of_the_worker_itself(scene: Scene, hardhat: Hardhat, fault: str) -> None:
+    if fault == "small limit":
+        run_paid_jobs(scene, hardhat, [("crawl", serve_shop(scene, None, padding=200_000))], "--max-body", "100kB")
+        return
+    (scene.directory / "sitecustomize.py").write_text(BROKEN_PARSER.format(always=fault == "no parser"))
+    env = {SERVER_VARIABLE: "", "PYTHONPATH": str(scene.directory)}
+    run_paid_jobs(scene, hardhat, [("crawl", serve_shop(scene, None))], env=env)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["redirect", pytest.param("portal", marks=pytest.mark.exhaustive)])
+def test_start_page_from_a_portal_is_fetched_again(scene: Scene, fault: str) -> None:
+    root = scene.root("--allow-private", "on", "--host-rate", "40")
+    for name in ("alice", "bob"):
+        scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
+    site = serve_shop(scene, NETWORK_FAULTS[fault], filters_first=True)
+
+    scrape(scene, root, site, "crawl")
+
+    assert site.paths.count("/") == 2
