@@ -399,10 +399,10 @@ class Scene:
         site = self.start("site", [sys.executable, str(PROJECT / "scripts/examples/site"), *options])
         return until(lambda: site.out.read_text().partition("\n")[0], "the site's URL", guard=[site])
 
-    def swarm(self, *arguments: str) -> str:
-        """Run ``swarm`` with the profile that the root wrote, and return its standard output."""
+    def swarm(self, *arguments: str, code: int = 0) -> str:
+        """Run ``swarm`` with the profile that the root wrote, check its exit code, and return its standard output."""
         result = run("swarm", *arguments, env={"SWARM_PROFILE": str(self.directory / "profile.json")})
-        assert result.returncode == 0, f"swarm {' '.join(arguments)}: {result.returncode}: {result.stderr}"
+        assert result.returncode == code, f"swarm {' '.join(arguments)}: {result.returncode}: {result.stderr}"
         return result.stdout
 
     def tails(self) -> str:

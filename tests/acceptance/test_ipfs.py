@@ -83,7 +83,7 @@ def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
         job = scene.swarm("submit", str(urls), "--extract", "title=h1::text").strip()
         assert root.api.wait_done(job)["counts"] == {"completed": PAGES, "failed": 1}
         output = scene.directory / "found.jsonl"
-        scene.swarm("results", job, "-o", str(output))
+        scene.swarm("results", job, "-o", str(output), code=4)
         records = [json.loads(line) for line in output.read_text().splitlines()]
         assert sorted(record["title"] for record in records) == sorted(f"Item {n}" for n in range(1, PAGES + 1))
         results = [task for task in root.api.tasks_of(job) if task["status"] == "completed"]

@@ -25,10 +25,10 @@ def site() -> Iterator[Site]:
         yield served
 
 
-def rows_of(scene: Scene, *options: str) -> list[dict[str, Any]]:
+def rows_of(scene: Scene, *options: str, code: int = 0) -> list[dict[str, Any]]:
     """Wait for the latest job and return its rows."""
     file = scene.directory / "rows.jsonl"
-    scene.swarm("results", "-o", str(file), *options)
+    scene.swarm("results", "-o", str(file), *options, code=code)
     return [json.loads(line) for line in file.read_text().splitlines()]
 
 
@@ -47,7 +47,7 @@ def test_markdown_links_json_ld_and_schema(scene: Scene, site: Site) -> None:
 
     scene.swarm("submit", f"{site.url}/tea", *fields, "--schema", str(schema), "--detach")
     assert rows_of(scene, "--accept") == []
-    (broken,) = rows_of(scene, "--failed")
+    (broken,) = rows_of(scene, "--failed", code=4)
     assert (broken["_reason"], broken["price"]) == ("schema", 4.2)
     assert broken["_detail"] == "price: 4.2 is greater than the maximum of 4"
 
