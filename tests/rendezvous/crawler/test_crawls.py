@@ -61,6 +61,14 @@ async def test_baseline_result_without_outcomes_is_ignored(tmp_path: Path) -> No
         assert "outcome" not in (await fetch(api, "two", PAGE))["earlier"]
 
 
+async def test_sitemap_date_of_a_stored_task_is_not_sent_to_the_worker(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        spec = {"extract": {"price": ".price"}}
+        await crawl(await api.requester("carol"), since="last", spec=spec | {"modified": 1_000})
+
+        assert (await fetch(api, "one", PAGE))["spec"] == spec
+
+
 async def test_grant_reports_whether_baseline_content_is_stored(tmp_path: Path) -> None:
     kept, lost = (ContentRef(raw_cid(body), len(body)) for body in (b"kept", b"lost"))
     pages = {f"{URL}{name}": ref for name, ref in {"kept": kept, "lost": lost}.items()}

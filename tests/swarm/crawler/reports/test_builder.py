@@ -11,6 +11,7 @@ from swarm.api.joins import Joiner
 from swarm.api.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.crawler.reports.builder import ReportBuilder
+from swarm.crawler.reports.decisions import exit_code
 from swarm.crawler.reports.status import report_status
 from swarm.crawler.reports.verdict import raise_for_crawl
 from swarm.errors import SwarmError
@@ -118,6 +119,18 @@ def test_memory_does_not_grow_with_the_job():
 
     assert growth < 20 * 1000, "less than any object for each result"
     assert {finding.count for finding in builder.build().findings} == {1500}
+
+
+@pytest.mark.parametrize("loss", ["guest_pages", "unchecked_session", "dropped_cookies"])
+def test_a_page_that_may_have_lacked_its_session_fails_the_job(loss):
+    page = UrlOutcome(url="https://shop.example/", record_count=1, losses={loss: 1})
+    report = build_report(build_result(page=page, records=({"price": 10},)))
+
+    assert ([gap.code for gap in report.gaps], exit_code(report)) == ([loss], 4)
+
+
+def test_an_unverified_login_fails_the_job():
+    assert exit_code(report_status(replace(JOB, has_unverified_login=True))) == 4
 
 
 def test_a_job_without_pages_raises_its_failure_instead_of_a_dead_link():
