@@ -48,6 +48,7 @@ from swarm.net.plain_http import to_https
 from swarm.process.command_line import EXIT_USAGE, Command
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
+from swarm.process.outlets import guard_output
 from swarm.process.settings import bytes_size
 from swarm.urls.canonical import is_this_machine
 
@@ -170,6 +171,7 @@ def init(settings: RootSettings, swarm_of: Path | None) -> None:
     "workers need an invite.",
 )
 @options()
+@guard_output()
 def run_root(settings: RootSettings, share: bool = False) -> None:
     """Start the root.
 
@@ -536,7 +538,7 @@ def change_allowance(settings: RootSettings, name: str, amount: str | None, gas:
 def change_storage_limit(settings: RootSettings, name: str, size: str | None) -> None:
     """Show or change a requester's storage limit.
 
-    SIZE limits the inputs and results of NAME's jobs. At the limit, uploads and submissions are rejected until NAME
+    SIZE limits NAME's tasks, inputs and results. At the limit, uploads and submissions are rejected until NAME
     deletes jobs. Tasks that were already submitted still run. There is no limit by default.
     """
     from rendezvous.ledger.state.storage_limits import SetStorageLimit

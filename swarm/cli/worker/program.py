@@ -26,6 +26,7 @@ from swarm.process.arguments import hide_arguments
 from swarm.process.command_line import Command, HelpSections, run, setting_option
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
+from swarm.process.outlets import guard_output
 from swarm.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
@@ -168,6 +169,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
 )
 @_with_settings
 @click.version_option(__version__, prog_name="swarm-worker")
+@guard_output()
 def worker(link: str | None, discover: bool, **options: Any) -> None:
     """Lend this machine to a swarm. With --accept-code, it runs the calls of 'swarm python' programs in a sandbox.
 
@@ -193,7 +195,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     check_platform(settings)
     if settings.runs_sent_code:
         import_lean("swarm.worker.code.executor")  # preload while waiting for the link
-    say: Callable[[str], None] = _echo_if_possible
+    say: Callable[[str], None] = click.echo
     show_status = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
         say, show_status = screen.say, WorkerDisplay(screen).show
@@ -284,12 +286,6 @@ def remove_service(**options: Any) -> None:
     from swarm.cli.worker import service
 
     service.remove(load_settings(options))
-
-
-def _echo_if_possible(line: str) -> None:
-    """Print a message. Output that goes to a full disk or a closed pipe must not stop the worker."""
-    with contextlib.suppress(OSError):
-        click.echo(line)
 
 
 def exit_code(error: SwarmError) -> int:
