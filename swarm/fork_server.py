@@ -1,16 +1,17 @@
 """A process that imports the modules which a root and its workers share, and then forks them. It needs Linux.
 
 It serves applications, which cannot be forked themselves. It is killed when the application dies, and the workers are
-killed with it. Otherwise, it exits after the root.
+killed with it. Otherwise, it exits after the root, and passes the root's status on as a shell does.
 
-Each worker has a control socket. The server sends the worker's address on it, receives signal numbers, and shuts it
-down when the worker has exited.
+Each worker has a control socket. The server sends the worker's address on it, receives signal numbers, and sends the
+worker's return code when it has exited.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 import socket
 import sys
@@ -22,9 +23,9 @@ from pathlib import Path
 
 from swarm.errors import SwarmError
 from swarm.model import Address
-from swarm.process.children import Child, ChildProcesses, spawn_module, start_detached, start_program
+from swarm.process.children import Child, ChildProcesses, spawn_module, start_detached, start_program, wait_for_exit
 from swarm.process.fast_import import configure_process, import_lean
-from swarm.process.platform import exit_with_parent, set_process_name
+from swarm.process.platform import SIGNAL_BASE, exit_with_parent, set_process_name
 from swarm.protocol.identity import ETH_FILE, open_identity, read_address
 
 
@@ -42,12 +43,13 @@ class ForkedWorker:
         self.descriptors = (read_end, server_ends.enter_context(control).fileno())
         self.stdin = open(write_end, "wb")  # noqa: SIM115 -- closed by ChildProcesses.stop()
         self._lock = threading.RLock()
+        self._code: int | None = None
 
     def read_address(self, timeout_s: float) -> Address | None:
         """Return the worker's address, unless the server has failed to read it."""
         self._control.settimeout(timeout_s)
         try:
-            return self._control.recv(1024).decode().strip() or None
+            return self._receive().partition("\n")[0] or None
         except OSError:
             return None
         finally:
@@ -56,15 +58,21 @@ class ForkedWorker:
     def poll(self) -> int | None:
         with self._lock:
             try:
-                if self._control.recv(1024):  # the address, if the start was interrupted
-                    return None
+                while self._code is None and self._receive():  # the address comes first if the start was interrupted
+                    pass
             except BlockingIOError:
                 if self._server.result().poll() is None:  # in a fork of the application, it is 0
                     return None
             except OSError:  # already closed
                 pass
             self._control.close()
-        return 0
+        return -signal.SIGKILL if self._code is None else self._code  # it is killed with the server
+
+    def _receive(self) -> str:
+        text = self._control.recv(1024).decode()
+        if match := re.search(r"exit (-?\d+)", text):
+            self._code = int(match[1])
+        return text
 
     def send_signal(self, number: int) -> None:
         with self._lock, suppress(OSError):
@@ -123,11 +131,12 @@ def _forward_signals(worker: Child, control: socket.socket) -> None:
 def _report_exit(worker: Child, control: socket.socket) -> None:
     with suppress(ChildProcessError):  # another thread has collected its exit status
         os.waitid(os.P_PID, worker.pid, os.WEXITED | os.WNOWAIT)
-    worker.poll()
-    control.shutdown(socket.SHUT_RDWR)
+    with suppress(OSError):  # the application has closed its end
+        control.sendall(f"exit {wait_for_exit(worker)}\n".encode())
+        control.shutdown(socket.SHUT_RDWR)
 
 
-def _serve() -> None:
+def _serve() -> int:
     parent_pid, modules, root_log, root_command, plan = json.loads(sys.argv[1])
     exit_with_parent(parent_pid)
     set_process_name("swarm-local")
@@ -151,7 +160,9 @@ def _serve() -> None:
         threading.Thread(target=_report_exit, args=arguments).start()
     root.wait()
     ChildProcesses([worker for worker, _ in workers]).stop()
+    code = root.poll() or 0
+    return code if code >= 0 else SIGNAL_BASE - code
 
 
 if __name__ == "__main__":
-    _serve()
+    sys.exit(_serve())

@@ -29,17 +29,18 @@ from swarm.content.calls import LOCAL_KIND
 from swarm.content.manifest import RENDER_LABEL
 from swarm.errors import ApiError, SwarmError
 from swarm.fork_server import ForkedWorker, ensure_address, start_fork_server
+from swarm.formatting.exits import describe_exit
 from swarm.formatting.sizes import format_bytes
 from swarm.model import JobId
 from swarm.net.plain_http import to_https
 from swarm.net.proxy import list_proxy_variables
 from swarm.process.browser import find_browser
-from swarm.process.children import Child, ChildProcesses, can_fork, start_detached
+from swarm.process.children import Child, ChildProcesses, can_fork, start_detached, wait_for_exit
 from swarm.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.process.idle import close_idle
 from swarm.process.lazy import import_httpx
 from swarm.process.locks import try_lock
-from swarm.process.platform import supports_fork
+from swarm.process.platform import SIGNAL_BASE, supports_fork
 from swarm.process.xdg import get_xdg_home
 from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
@@ -51,6 +52,8 @@ POLL_INTERVAL_S: Final = 0.01
 SHARED_PORT: Final = 8765
 #: The time that running tasks get when their program ends. They are then released, and run again if it resumes.
 GRACE_S: Final = 0.5
+#: A fork server exits after the root, once it has stopped the workers.
+EXIT_TIMEOUT_S: Final = 5.0
 _READY: Final = "ready.json"
 _SOCKET: Final = "root.sock"
 #: The free space without which the swarm does not start, and the space below which a failure is blamed on the disk.
@@ -130,12 +133,24 @@ class _Root:
         """Wait until the root admits the program. Return False if another program's root has stopped instead."""
         response = self.membership.introduce(program)
         if response is None and self.process is not None:
+            _check_space(directory, MIN_FREE_BYTES)
             log = directory / "root.log"
             lines = [line for line in log.read_text(errors="replace").splitlines() if line.strip()]
-            raise SwarmError(f"the local swarm failed to start: {' '.join(lines[:2])[:500]}", hint=f"see {log}")
+            reason = ": ".join(filter(None, (self.describe_exit(), " ".join(lines[:2])[:500])))
+            raise SwarmError(f"the local swarm failed to start: {reason}", hint=f"see {log}")
         if response is not None and response.conflict:
             raise _in_use(response.conflict)
         return response is not None
+
+    def describe_exit(self) -> str:
+        """Say how the root has ended. Only the program that started it can know."""
+        code = None if self.process is None else wait_for_exit(self.process, EXIT_TIMEOUT_S)
+        if self.workers and code is not None:
+            if code < 0:
+                return f"swarm-local {describe_exit(code)}"
+            if code > SIGNAL_BASE:
+                code = SIGNAL_BASE - code
+        return f"swarm-root {describe_exit(code)}"
 
     def leave(self) -> None:
         is_last = self.membership.close()
@@ -225,12 +240,28 @@ class LocalClient(Client):
 
     def check_running(self) -> None:
         """Raise ``SwarmError`` if the root or one of this client's workers has exited."""
-        if self._programs.any_exited or (self._root is not None and self._root.membership.is_lost):
-            _check_space(self._directory, LOW_DISK_BYTES)
-            if failures := self._read_events("worker_failed"):
-                raise SwarmError(f"the local worker stopped: {failures[-1]['error']}", hint=failures[-1]["hint"])
-            hint = f"see the logs in {self._directory}; rerun this command to resume"
-            raise SwarmError("the local swarm stopped unexpectedly", hint=hint)
+        ending = self._describe_ending()
+        if ending is None:
+            return
+        _check_space(self._directory, LOW_DISK_BYTES, cause=ending)
+        if failures := self._read_events("worker_failed"):
+            raise SwarmError(f"the local worker stopped: {failures[-1]['error']}", hint=failures[-1]["hint"])
+        hint = f"see the logs in {self._directory}; rerun this command to resume"
+        raise SwarmError(f"the local swarm stopped unexpectedly: {ending}", hint=hint)
+
+    def _describe_ending(self) -> str | None:
+        """Say which process has ended, and how. The end of a root or a fork server explains that of the workers."""
+        codes = [code for code in self._programs.list_exit_codes() if code is not None]
+        root = self._root
+        if root is not None and root.membership.is_lost:
+            return root.describe_exit()
+        if not codes:
+            return None
+        if root is not None and root.workers and root.process is not None:
+            has_server_ended = wait_for_exit(root.process, 10 * POLL_INTERVAL_S) is not None
+            if has_server_ended:
+                return root.describe_exit()
+        return f"swarm-worker {describe_exit(codes[0])}"
 
     def close(self) -> None:
         """Stop the workers, which release their tasks, and leave the swarm."""
@@ -506,11 +537,12 @@ def _describe_program(settings: LocalSettings, workers: tuple[str, ...], environ
     )
 
 
-def _check_space(directory: Path, needed_bytes: int) -> None:
+def _check_space(directory: Path, needed_bytes: int, *, cause: str | None = None) -> None:
     if shutil.disk_usage(directory).free < needed_bytes:
         raise SwarmError(
-            f"no space left on the disk for {directory}",
-            hint="free up space and rerun this command to resume; finished pages are kept\n"
+            f"no space left on the disk for {directory}" + (f"; {cause}" if cause else ""),
+            hint="free up space, or delete jobs: swarm ls, swarm cancel JOB, swarm rm JOB\n"
+            "then rerun this command to resume; finished tasks are kept\n"
             "to start again on another disk, set XDG_DATA_HOME",
         )
 

@@ -18,6 +18,7 @@ import trio
 
 from swarm.content.environment import EnvironmentReport
 from swarm.executors.base import Tools
+from swarm.formatting.exits import describe_exit
 from swarm.functions.launchers import Launch
 from swarm.functions.messages import Request, Response, Setup
 from swarm.functions.output import Capture, write_to_log
@@ -253,15 +254,7 @@ class ChildProcess:
         """Describe how a closed process ended, such as ``exited with code 3``."""
         if self.kill_reason is not None:
             return f"was killed because {self.kill_reason}"
-        code = self._exit_code
-        if code is None:
-            return "ended"
-        if code >= 0:
-            return f"exited with code {code}"
-        if code == -signal.SIGKILL:
-            return "was killed by SIGKILL, possibly because it ran out of memory"
-        names = {member.value: member.name for member in signal.Signals}
-        return f"was killed by {names.get(-code, f'signal {-code}')}"
+        return describe_exit(self._exit_code)
 
 
 def is_stop_code(exit_code: int | None) -> bool:

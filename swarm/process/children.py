@@ -89,10 +89,9 @@ class ChildProcesses:
         self._processes = list(running)
         self._thread = ThreadPoolExecutor(max_workers=1, thread_name_prefix="local-swarm")
 
-    @property
-    def any_exited(self) -> bool:
-        """True if a process has exited unexpectedly."""
-        return any(process.poll() is not None for process in self._processes)
+    def list_exit_codes(self) -> list[int | None]:
+        """Return the processes' return codes in the order of their start, with None for those that are running."""
+        return [process.poll() for process in self._processes]
 
     def start(self, log: Path, command: list[str], environment: dict[str, str], *, pipe_stdin: bool = False) -> Child:
         """Start a program with its output redirected to ``log``.
@@ -117,9 +116,9 @@ class ChildProcesses:
             process = self._processes.pop()
             process.send_signal(signal.SIGTERM)
             with contextlib.suppress(KeyboardInterrupt):
-                _wait(process)
+                wait_for_exit(process)
             process.send_signal(signal.SIGKILL)
-            _wait(process)
+            wait_for_exit(process)
             if process.stdin is not None:
                 process.stdin.close()
         self._thread.shutdown()
@@ -141,10 +140,12 @@ def can_fork() -> bool:
     return is_own_process() and is_fork_safe()
 
 
-def _wait(process: Stoppable) -> None:
-    deadline = time.monotonic() + STOP_TIMEOUT_S
+def wait_for_exit(process: Stoppable, timeout_s: float = STOP_TIMEOUT_S) -> int | None:
+    """Return a process's return code, or None if it is still running after the timeout."""
+    deadline = time.monotonic() + timeout_s
     while process.poll() is None and time.monotonic() < deadline:
         time.sleep(_WAIT_INTERVAL_S)
+    return process.poll()
 
 
 def _spawn(
@@ -187,7 +188,10 @@ def _run_forked(
         os.environ.update(environment)
         code = _run_program(command, parent_pid)
     except SystemExit as exc:
-        code = exc.code if isinstance(exc.code, int) else 1
+        if exc.code is None or isinstance(exc.code, int):
+            code = exc.code or 0
+        else:
+            sys.stderr.write(f"{exc.code}\n")
     except BaseException:  # noqa: BLE001 -- report it as the interpreter would
         traceback.print_exc()
     finally:

@@ -44,24 +44,27 @@ def test_loss_of_the_root_ends_a_long_poll(environment):
         root = find_process(baseline, "swarm-root")
         os.kill(root, signal.SIGKILL)
 
-        with pytest.raises(SwarmError, match="the local swarm stopped unexpectedly"):
+        with pytest.raises(SwarmError, match="stopped unexpectedly: swarm-root was killed by SIGKILL"):
             following.result(TEST_TIMEOUT_S)
 
 
 @pytest.mark.parametrize("name", ["swarm-root", "swarm-worker", "swarm-local"])
 def test_loss_of_any_process_is_reported_and_leaves_no_other(environment, name):
-    def is_reported():
+    def find_error():
         try:
             client.check_running()
         except SwarmError as error:
-            return "the local swarm stopped unexpectedly" in str(error)
-        return False
+            return str(error)
+        return None
 
     baseline = Baseline()
     with open_local(LocalSettings(workers=1, pool_processes=1, crawl=False), environment) as client:
         pids = set(baseline.list_new_processes())
-        os.kill(find_process(baseline, name), signal.SIGKILL)
-        until(is_reported, "the error")
+        os.kill(find_process(baseline, name), signal.SIGBUS)
+        assert until(find_error, "the error") == f"the local swarm stopped unexpectedly: {name} was killed by SIGBUS"
+    if name != "swarm-local":
+        log = data_directory(environment) / ("root.log" if name == "swarm-root" else "worker-1.log")
+        assert "Fatal Python error: Bus error" in log.read_text()
     until(lambda: not pids & list_processes().keys(), "the processes to exit")
 
 
