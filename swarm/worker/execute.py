@@ -35,9 +35,6 @@ from swarm.worker.results import Deferred, Executed, Failure, Result
 
 log = structlog.get_logger()
 
-#: The delay before retrying when the disk is full.
-DISK_FULL_WAIT_S = 30.0
-
 
 async def execute(
     grants: trio.MemoryReceiveChannel[Grant],
@@ -126,7 +123,7 @@ async def run_grant(
             is_kind_lost=isinstance(deferred, SourceChanged),
         )
     except StoreFull as full:
-        return Deferred(grant=grant, detail=clean(str(full)), retry_after_s=DISK_FULL_WAIT_S, disk_full=True)
+        return Deferred.for_full_disk(grant, full)
     except Exception as exc:  # supervision boundary: a bug in a plugin fails only one task
         if hint := find_hint(exc):
             exc.add_note(hint)

@@ -2,10 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 import attrs
 
 from swarm.content.manifest import Manifest
+from swarm.errors import StoreFull
+from swarm.executors.details import clean
 from swarm.protocol.poll import Grant
+
+#: The delay before retrying when the disk is full.
+DISK_FULL_WAIT_S: Final = 30.0
 
 
 @attrs.frozen(kw_only=True)
@@ -45,6 +52,10 @@ class Deferred:
     site_held: bool = False
     #: The worker can no longer run tasks of this kind.
     is_kind_lost: bool = False
+
+    @classmethod
+    def for_full_disk(cls, grant: Grant, error: StoreFull) -> Deferred:
+        return cls(grant=grant, detail=clean(str(error)), retry_after_s=DISK_FULL_WAIT_S, disk_full=True)
 
 
 Result = Executed | Failure | Deferred

@@ -111,6 +111,9 @@ class Traffic:
         max_body_bytes: the size limit per page.
         at_cap: called whenever a transfer or a request finds that the cap has been reached.
         measure_unsent: returns the size of the results that are waiting to be uploaded.
+
+    Attributes:
+        on_backlog: called with the time for which the bandwidth is used up, whenever that exceeds ``BURST_S``.
     """
 
     def __init__(
@@ -122,6 +125,7 @@ class Traffic:
         at_cap: Callable[[], None],
         measure_unsent: Callable[[], int] = lambda: 0,
     ) -> None:
+        self.on_backlog: Callable[[float], None] = lambda _: None
         self._measure_unsent = measure_unsent
         self._uploading_bytes = 0
         #: The size of each task's result that did not fit in the cap.
@@ -216,6 +220,8 @@ class Traffic:
 
     def _charge(self, size_bytes: float) -> None:
         self._free_at = max(self._free_at, trio.current_time() - BURST_S) + size_bytes / self._bytes_per_s
+        if (backlog_s := self._free_at - trio.current_time()) > BURST_S:
+            self.on_backlog(backlog_s)
 
 
 def find_oversized(traffic: Traffic | None, task: TaskId) -> str | None:

@@ -45,6 +45,7 @@ def test_worker_waits_for_disk_space_at_startup_and_while_it_runs(scene: Scene) 
     fill(ballast)
     job = root.api.submit([noop(size=1000) for _ in range(20)])["job"]
     until(lambda: list_alerts(root) == ["worker_stalled"], "the alert", guard=[worker])
+    until(lambda: not root.api.job(job)["counts"].get("active"), "the worker to hold no task", guard=[worker])
     ballast.unlink()
 
     complete(root, job)

@@ -38,11 +38,14 @@ class Demand:
 
     Attributes:
         lowered: the concurrency limits of the hosts that have slowed down.
+        congested: the hosts whose tasks were released because they did not start in time. Each gets no further task
+            until one of its others has ended, or the root would grant the released ones to this worker again.
         calls_outdated_at: the time from which the last limit on calls is too high, unless more calls finish.
     """
 
     def __init__(self, concurrency: Concurrency) -> None:
         self.lowered: Final[dict[str, int]] = {}
+        self.congested: Final[set[str | None]] = set()
         self.calls_outdated_at = math.inf
         self._concurrency = concurrency
         self._called_at: deque[float] = deque(maxlen=MAX_SLOTS)
@@ -51,6 +54,7 @@ class Demand:
 
     def record_finished(self, host: str | None, now: float, *, may_render: bool = False, is_call: bool = False) -> None:
         self._finished.append((now, host))
+        self.congested.discard(host)
         if may_render:
             self._rendered_at.append(now)
         if is_call:
@@ -79,20 +83,23 @@ class Demand:
         recent = Counter(host for at, host in self._finished if now - at <= LOOKAHEAD_S)
         # The root also counts the leases that only wait for their upload.
         uploading: Counter[str | None] = Counter()
+        held: Counter[str | None] = Counter()
         stalled = set()
         extra_renders = sum(now - at <= LOOKAHEAD_S for at in self._rendered_at)
         for lease in leases:
+            held[lease.host] += 1
             uploading[lease.host] += not lease.is_working
             extra_renders += lease.may_render and not lease.is_working
             if now - lease.granted_at > LOOKAHEAD_S:
                 stalled.add(lease.host)
         connected = [host for at, host in self._finished if now - at <= CONNECTED_S]
         rounds = UNCONTESTED_ROUNDS if is_alone and len(uploading) <= 1 else 1
+        self.congested.intersection_update(held)
         hosts = {}
         for host in islice(filter(None, dict.fromkeys([*uploading, *connected])), MAX_LIMITED_HOSTS):
             limit = self.lowered.get(host, per_host)
             extra = min(MAX_EXTRA_PER_HOST, max(recent[host], 0 if host in stalled else rounds * limit))
-            hosts[host] = limit + extra + uploading[host]
+            hosts[host] = held[host] if host in self.congested else limit + extra + uploading[host]
         tabs = self._concurrency.tabs if limits_browser else None
         return ClaimLimits(
             per_host=2 * per_host,

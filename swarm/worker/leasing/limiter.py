@@ -43,6 +43,9 @@ MEMORY_WAIT_S: Final = 30.0
 #: No tasks are requested while this many downloads wait for memory.
 MAX_MEMORY_WAITERS: Final = 16
 HOLD_NO_MEMORY: Final = "large downloads are waiting for memory"
+HOLD_NO_BANDWIDTH: Final = "the bandwidth limit is used up"
+#: That hold lasts this much longer than the backlog, so that the next piece of a download renews it.
+BACKLOG_MARGIN_S: Final = 0.1
 #: Workers cannot see each other's delayed grants, so one that is this late is exchanged for a new one.
 LATE_S: Final = 1.0
 #: After a rate-limit response, a host's tasks wait this long for the report to reach the root, which enforces the rest.
@@ -113,6 +116,8 @@ class RequestLimiter:
         #: A task is exchanged only once, because the cause of its delay may be permanent.
         self._exchanged: deque[TaskId] = deque(maxlen=MAX_HOSTS)
         self._lag = LoopLag()
+        if traffic is not None:
+            traffic.on_backlog = self._hold_for_bandwidth
 
     def gate(self, grant: Grant) -> Gate:
         """Return the gate for the requests of a task that is starting."""
@@ -171,6 +176,11 @@ class RequestLimiter:
         """Implement ``Gate.receive``."""
         with self._executions.pause_limit(task.grant.fence):
             await task.meter.receive(size_bytes)
+
+    def _hold_for_bandwidth(self, backlog_s: float) -> None:
+        """Request no tasks that could only wait here, because each grant uses up a turn of its site's rate limit."""
+        self._machine.hold(HOLD_NO_BANDWIDTH, until=self._clock() + backlog_s + BACKLOG_MARGIN_S)
+        self._apply(())
 
     def back_off(self, name: str) -> None:
         """Implement ``Gate.back_off``. Without a per-host limit, no tasks are queued behind the response."""

@@ -42,7 +42,7 @@ from swarm.wire.workers import Stall
 from swarm.worker.leasing.claims import ClaimPlanner
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.demand import Demand
-from swarm.worker.leasing.effects import Effect, Entry, Start, Stop, StopReason, VouchersReceived
+from swarm.worker.leasing.effects import Effect, Entry, Start, StopReason, VouchersReceived
 from swarm.worker.leasing.handshake import Handshake
 from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable, Stage
 from swarm.worker.leasing.network import NetworkReport
@@ -339,11 +339,12 @@ class StateMachine(LeaseTable):
         self._claims.batch_until = -math.inf
 
     def overdue(self, now: float) -> list[Effect]:
-        """Release overdue leases, and stop prefetching if a task waited too long for a slot."""
-        effects = super().overdue(now)
-        if any(isinstance(effect, Stop) and effect.why is StopReason.NOT_STARTED for effect in effects):
-            self._claims.prefetch = 0
-        return effects
+        """Release overdue leases, and request no replacements for those that waited too long to start."""
+        for lease in self._leases.values():
+            if lease.stage is Stage.WAITING and now >= lease.start_by:
+                self._claims.prefetch = 0
+                self.demand.congested.add(lease.host)
+        return super().overdue(now)
 
     # Requests
 

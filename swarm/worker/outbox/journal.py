@@ -43,6 +43,8 @@ MAX_ACCEPTED: Final = 1_000
 #: The log is checkpointed after this many outcomes, or this much content.
 CHECKPOINT_AFTER: Final = 500
 CHECKPOINT_AFTER_BYTES: Final = 16 * 1024 * 1024
+#: A full disk has room again once the journal can take this much.
+PROBE_BYTES: Final = 256 * 1024
 
 _SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS outcomes (
@@ -164,6 +166,18 @@ class Journal:
             self._commit_puts()
         if self._writes_since_checkpoint >= CHECKPOINT_AFTER or self._bytes_since_checkpoint >= CHECKPOINT_AFTER_BYTES:
             await self._run_checkpoint(self._path)
+
+    async def check_space(self) -> None:
+        """Write the records that did not fit, and test that there is room for more.
+
+        Raises:
+            StoreFull: the disk is full.
+        """
+        while self._checkpoint_done is not None:
+            await self._checkpoint_done.wait()
+        self._commit_puts()
+        self._commit((_PUT_CONTENT, [("", 0, bytes(PROBE_BYTES))]))
+        self._commit((_DELETE_CONTENT, [("", 0)]))
 
     def _commit_puts(self) -> None:
         records = self._pending_puts.values()

@@ -1,8 +1,8 @@
 """The outbox pipeline: write each outcome to the journal, upload its content, and report it.
 
-Nothing is reported before it is in the journal. Pending uploads are batched, and retried with backoff while the IPFS
-API is down. If the disk is full, outcomes wait in memory. In both cases the worker stops requesting tasks, and nothing
-is lost. This step reaches the state machine only through ``Hooks``.
+Pending uploads are batched, and retried with backoff while the IPFS API is down. If the disk is full, outcomes are
+reported from memory. In both cases the worker stops requesting tasks, and nothing is lost. This step reaches the state
+machine only through ``Hooks``.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ import math
 import random
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import partial
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 import attrs
 import msgspec
@@ -44,8 +43,6 @@ from swarm.worker.wake import Wake
 _EMPTY_BLOCK: Final = compress_file(b"")[0]
 
 log = structlog.get_logger()
-
-T = TypeVar("T")
 
 #: Results below this size share a single upload loop, so that batching spreads the root's cost per request.
 SMALL_RESULT_BYTES: Final = 1024 * 1024
@@ -93,6 +90,8 @@ class JournalProtocol(Protocol):
     def accepted_before(self, term: int) -> list[JournalRecord]: ...
 
     def flush(self) -> None: ...
+
+    async def check_space(self) -> None: ...
 
 
 #: Signs a completion, given the grant and the result's CID. May raise ``StoreFull``.
@@ -203,8 +202,8 @@ class Uploads:
         #: The results that the root has no room for. Their jobs are paused, so they are not part of the backlog.
         self._refused: dict[Key, JournalRecord] = {}
         self._recovered: set[Key] = set()
-        #: The first error since the disk became full. The stall's message must not alternate between files.
-        self._disk_error: StoreFull | None = None
+        #: Set while the journal cannot be written.
+        self._disk_full = trio.Event()
         self._unreadable: dict[Key, int] = {}
         #: Tasks whose results were accepted and then lost when the root was restored.
         self._resubmitted: set[TaskId] = set()
@@ -278,7 +277,11 @@ class Uploads:
     ) -> None:
         done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
         if self._prove is not None and manifest.is_payable and not accepted:  # otherwise no voucher is due
-            proof = await self._retry_while_full(partial(self._prove, grant, done.cid))
+            try:
+                proof = await self._prove(grant, done.cid)
+            except StoreFull as exc:  # after a restart, the worker would reject the voucher
+                await self.take(Deferred.for_full_disk(grant, exc))
+                return
             done = msgspec.structs.replace(done, proof=proof)
         refs, by_cid = manifest.new_content_refs(), {block.cid: block for block in blocks}
         by_cid[_EMPTY_BLOCK.cid] = _EMPTY_BLOCK  # a record's size cannot show that it lacks this one
@@ -319,6 +322,7 @@ class Uploads:
             nursery.start_soon(self._sender.prepare)
             nursery.start_soon(self._upload_small, nursery)
             nursery.start_soon(self._wait_for_room)
+            nursery.start_soon(self._wait_for_disk)
             for _ in range(MAX_CONCURRENT_UPLOADS):
                 nursery.start_soon(self._upload_large)
 
@@ -511,26 +515,28 @@ class Uploads:
             await self.shelve(record)
 
     async def _persist(self, record: JournalRecord) -> None:
-        await self._retry_while_full(partial(self._journal.put, record))
+        """Add a record to the journal. If the disk is full, keep it only in memory, and request no further tasks."""
+        try:
+            await self._journal.put(record)
+        except StoreFull as exc:
+            if not self._disk_full.is_set():
+                self._disk_full.set()
+                self._hooks.hold(HOLD_DISK)
+                self._hooks.stalled(HOLD_DISK, exc)
         self._check_backlog()
 
-    async def _retry_while_full(self, write: Callable[[], Awaitable[T]]) -> T:
-        """Repeat a write until there is space for it, and request no tasks in the meantime."""
-        delays = retry_delays(self._rng)
+    async def _wait_for_disk(self) -> None:
+        """Request tasks again whenever a full disk has room for the journal."""
         while True:
-            try:
-                result = await write()
-            except StoreFull as exc:
-                log.warning("journal_waits", reason=str(exc))
-                self._hooks.hold(HOLD_DISK)
-                self._disk_error = self._disk_error or exc
-                self._hooks.stalled(HOLD_DISK, self._disk_error)
+            await self._disk_full.wait()
+            for delay_s in retry_delays(self._rng):
                 await self._storage.evict()
-                await trio.sleep(next(delays))
-            else:
-                self._disk_error = None
-                self._hooks.resume(HOLD_DISK)
-                return result
+                with contextlib.suppress(StoreFull):
+                    await self._journal.check_space()
+                    break
+                await trio.sleep(delay_s)
+            self._disk_full = trio.Event()
+            self._hooks.resume(HOLD_DISK)
 
     def _has_backlog(self) -> bool:
         refused_bytes = sum(record.size_bytes for record in self._refused.values())

@@ -118,7 +118,7 @@ class Earnings:
         """Record the reward for a completed task, if it is paid by voucher.
 
         Raises:
-            StoreFull: the disk is full. The result must wait, or a restarted worker would reject its voucher.
+            StoreFull: the disk is full. The task must be released, or a restarted worker would reject its voucher.
         """
         if grant.task.voucher_wei is None or grant.task.generation is None:
             return

@@ -99,7 +99,7 @@ async def test_eviction_without_space_keeps_the_blocks(tmp_path: Path, log_outpu
         assert not blocks.has(ref.cid)
 
 
-async def test_reward_that_cannot_be_saved_holds_its_result_back(tmp_path: Path) -> None:
+async def test_reward_that_cannot_be_saved_raises_store_full(tmp_path: Path) -> None:
     path, task = tmp_path / "vouchers.db", TASKS[0]
     async with open_voucher_store(path, clock=lambda: 0.0) as store:
         earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda _: None)

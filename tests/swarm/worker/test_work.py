@@ -17,6 +17,7 @@ import attrs
 import msgspec
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from harness.free_port import free_port
@@ -47,6 +48,7 @@ from swarm.worker.resources import Resources
 from swarm.worker.run import work
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.site_check import CHECK_EVERY
+from tests.swarm.worker.test_full_disk import full_disk
 
 ALICE = Identity(
     directory=Path("/nonexistent"),
@@ -212,6 +214,17 @@ async def test_task_is_executed_and_reported(tmp_path: Path, api: MemoryApi, ipf
     assert task.result is not None
     assert (task.result.task, task.result.worker) == (task.body.id, ALICE.address)
     assert task.result.versions == {"swarm": __version__, "noop": "1"}
+
+
+async def test_result_is_reported_from_memory_while_the_disk_is_full(
+    tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs
+) -> None:
+    async with running_worker(tmp_path, api, ipfs):
+        await api.until_status(api.submit(), Status.COMPLETED)
+        with capture_logs() as entries, full_disk():
+            await api.until_status(api.submit(), Status.COMPLETED)
+        assert [entry["code"] for entry in entries if entry["event"] == "worker_stalled"] == ["disk_full"]
+        await api.until_status(api.submit(), Status.COMPLETED)
 
 
 @pytest.mark.parametrize("size", [100_000, 2_000_000])

@@ -30,6 +30,7 @@ from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import expire_leases, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
+from swarm.worker.traffic import Traffic
 from swarm.worker.wake import Wake
 from tests.swarm.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import done, grant, task_id
@@ -289,6 +290,18 @@ def test_waiting_tasks_are_released_after_a_rate_limit_response_or_a_pause(is_pa
     machine.report(Failed(task_id(1), 1, "blocked", retry_after_s=5.0), 0.0)
     machine.pause("maintenance" if is_paused else None)
     assert [bool(machine.check_before_fetch(fence, 0.0)) for fence in (2, 3)] == [True, is_paused]
+
+
+async def test_no_task_is_requested_while_the_bandwidth_is_used_up(autojump_clock: MockClock) -> None:
+    machine = StateMachine(boot="boot", hello=Hello(version="1", kinds={}), instance="alice", now=now())
+    traffic = Traffic(bytes_per_s=1000, cap=None, max_body_bytes=1, at_cap=lambda: None)
+    RequestLimiter(machine, Executions(), lambda _: None, clock=now, traffic=traffic)
+
+    await traffic.receive(100, prepaid_bytes=0)
+    assert machine.throttle_reason(now()) is None
+    await traffic.receive(10_000, prepaid_bytes=0)
+    assert machine.throttle_reason(now()) == "the bandwidth limit is used up"
+    assert machine.throttle_reason(now() + 1) is None
 
 
 @pytest.mark.parametrize(("status", "requests"), [(429, 1), (503, 1), (200, 2)])

@@ -14,6 +14,7 @@ from swarm.protocol.poll import (
     Grant,
     GrantPush,
     Held,
+    HostTerms,
     Outcome,
     PollRequest,
     PollResponse,
@@ -620,6 +621,22 @@ def test_grant_not_started_in_time_is_released(alice: Harness) -> None:
 
     assert alice.machine.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.NOT_STARTED)]
     assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)
+
+
+def test_host_gets_no_replacement_for_a_task_that_did_not_start(alice: Harness) -> None:
+    alice.exchange(grants=tuple(msgspec.structs.replace(grant(n), host=HostTerms("site")) for n in (1, 2)))
+    alice.machine.started(1)
+    alice.advance(5.0)
+    alice.machine.overdue(alice.now)
+
+    request, _ = alice.exchange(outcomes=(accepted(2, "pending"),))
+    assert request.limits is not None
+    assert request.limits.hosts == {"site": 1}
+
+    alice.machine.report(done(1), alice.now)
+    limits = alice.next_poll().limits
+    assert limits is not None
+    assert limits.hosts["site"] > 1
 
 
 def test_grant_expired_on_arrival_is_released(alice: Harness) -> None:
