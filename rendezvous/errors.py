@@ -14,6 +14,7 @@ from swarm.errors import (
     SwarmError,
 )
 from swarm.model import Refusal, RefusalCode
+from swarm.storage.disk_full import is_out_of_space
 
 #: Default ``Retry-After`` when a dependency is down.
 RETRY_AFTER_OUTAGE_S: Final = 2.0
@@ -28,6 +29,12 @@ STORE_UNAVAILABLE: Final = Refusal(
 
 def refusal_of(exc: SwarmError) -> Refusal | None:
     """Return the ``Refusal`` for an exception, or None if the exception is unexpected."""
+    if isinstance(exc, LedgerUnavailable) and is_out_of_space(exc):
+        return Refusal(
+            RefusalCode.LEDGER_UNAVAILABLE,
+            "the root's disk is full, so nothing was changed; free some space, or run: swarm cancel JOB; swarm rm JOB",
+            RETRY_AFTER_OUTAGE_S,
+        )
     if isinstance(exc, LedgerUnavailable):
         return Refusal(
             RefusalCode.LEDGER_UNAVAILABLE,

@@ -41,6 +41,7 @@ from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.ledger.db.engine import is_shared
+from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.new_start import MarkNewStart
 from rendezvous.ledger.sampler import sample_progress
@@ -272,6 +273,8 @@ def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSetting
     directory = stack.enter_context(open_directory(settings.data, name=settings.name))
     settings = _restrict_inspection(settings, directory)
     location = directory.ledger_location(settings.ledger)
+    if disk := find_disk(location):
+        disk.make_room()
     directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
     directory = directory.save_urls(settings.url, local_url=settings.local_url)
     identity = charter_of(settings, directory, shared=is_shared(location))
@@ -562,6 +565,7 @@ def _ledger_settings(settings: RootSettings, signer: LocalSigner | None, directo
         trusted_workers=frozenset(settings.trusted_worker),
         archive_after_s=settings.archive_after,
         recovery_waits=settings.recovery_waits,
+        disk=None if settings.is_private else find_disk(directory.ledger_location(settings.ledger)),
         has_operator=not (settings.local or settings.is_private),
         agent=user_agent(settings.contact, role="root"),
         # Every root has the seed, but a copy of the ledger does not contain it.

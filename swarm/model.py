@@ -306,7 +306,7 @@ class RefusalCode(enum.StrEnum):
     BAD_URL = "bad_url"
     #: The dedupe key could expire while its task is still being retried. Increase ``dedupe.ttl_s``.
     DEDUPE_TTL_TOO_SHORT = "dedupe_ttl_too_short"
-    #: The requester's inputs and results have reached its storage limit, or an upload would exceed it. Delete jobs.
+    #: The requester has reached its storage limit, or the root's disk has no room for more tasks. Delete jobs.
     STORAGE_LIMIT_EXCEEDED = "storage_limit_exceeded"
     #: The job has credentials, and no worker is trusted. Start one with the link from ``swarm-root invite --trusted``.
     NO_TRUSTED_WORKER = "no_trusted_worker"

@@ -137,7 +137,7 @@ _OUTAGES: Final = {
     ),
     LEDGER_UNAVAILABLE: (
         "cannot write to the ledger: {}",
-        "free up disk space or restart the database; no data is lost, and the root resumes automatically",
+        "delete jobs, free up disk space or restart the database; no data is lost, and the root resumes automatically",
     ),
 }
 

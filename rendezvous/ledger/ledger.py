@@ -35,7 +35,9 @@ from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.db.errors import name_of
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.sqlite import BUSY_TIMEOUT_MS
+from rendezvous.ledger.disk import LedgerDisk
 from rendezvous.ledger.histogram import COMMIT_BOUNDS_S, Histogram
+from rendezvous.ledger.jobs.deletion import DeleteJob, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.base import Answer, Operation
 from rendezvous.ledger.models.ops import (
     ArchiveTasks,
@@ -86,6 +88,8 @@ SILENT_S: Final = 10.0
 WATCHDOG_INTERVAL_S: Final = 0.1
 #: The interval between searches for tasks to archive.
 ARCHIVE_EVERY_S: Final = 3600.0
+#: The operations that may use the disk's reserve.
+_CLEANING: Final = (Cancel, DeleteJob, PurgeJob, FinishDeletion)
 
 T = TypeVar("T")
 _Call = tuple[Op, "asyncio.Future[Any]"]
@@ -102,10 +106,12 @@ class Ledger:
         *,
         clock: Callable[[], float],
         last_event: int = 0,
+        disk: LedgerDisk | None = None,
         shared_engine: Engine | None = None,
         connections: Sequence[OpenConnections] = (),  # aborted if shutdown stalls; empty for SQLite
     ) -> None:
         self.reader: Final = reader
+        self.disk: Final = disk
         self.cluster: SingleRoot | Cluster = SingleRoot()
         if shared_engine is not None:
             from rendezvous.ledger.cluster import election
@@ -361,6 +367,8 @@ class Ledger:
     def _apply(self, ops: list[Op]) -> Group:
         if self._aborted:
             return Group(results=[self._aborted_error()] * len(ops), events=[])
+        if self.disk is not None and any(isinstance(op, _CLEANING) for op in ops):
+            self.disk.make_room()
         now = self.steady()
         reaps = [op.reaps for op in ops if isinstance(op, Sweep)]
         # The first poll after an outage may report results on leases that have expired in the meantime.
@@ -580,6 +588,7 @@ async def open_ledger(
             reader,
             clock=clock,
             last_event=await asyncio.to_thread(reader.last_event_id),
+            disk=settings.disk,
             shared_engine=shared,
             connections=connections,
         )

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import attrs
 
+from rendezvous.ledger.disk import LedgerDisk
 from rendezvous.policy.budget import NEWCOMER_BUDGET
 from rendezvous.policy.leases import FIRST_LEASE_S
 from rendezvous.policy.order import TIER_SHARES
@@ -44,6 +45,7 @@ class LedgerSettings:
         programs: the programs that share a local swarm.
         store_access: whether outsiders can read the results. If they can, no private task is accepted or granted.
         agent: the root's User-Agent, which workers send for tasks that share cookies.
+        disk: the disk of a SQLite ledger, if new tasks must leave room on it.
         has_operator: False for a root that a program runs, whose access nobody revokes or could confirm.
     """
 
@@ -66,6 +68,7 @@ class LedgerSettings:
     programs: LocalPrograms = attrs.field(factory=LocalPrograms, eq=False)
     store_access: StoreAccess = attrs.field(factory=StoreAccess, eq=False)
     agent: str | None = None
+    disk: LedgerDisk | None = attrs.field(default=None, eq=False)
     has_operator: bool = True
 
     def list_trusted(self) -> frozenset[Address]:

@@ -21,6 +21,7 @@ import structlog
 from rendezvous.directory import RootDirectory
 from rendezvous.ledger.db.engine import open_plain_engine
 from rendezvous.ledger.db.migrate import migration_state
+from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.suspension import CONFIRM_COMMAND
 from rendezvous.settings import RootSettings
@@ -64,7 +65,10 @@ def _refuse_collection() -> ConfigurationError:
 
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
     """Delete unreferenced blocks, and return their count and total bytes. This is safe while the root runs."""
-    engine = open_plain_engine(directory.ledger_location(settings.ledger), reading=True)
+    location = directory.ledger_location(settings.ledger)
+    if disk := find_disk(location):
+        disk.make_room()
+    engine = open_plain_engine(location, reading=True)
     try:
         reader = LedgerReader(engine)
         is_blank = directory.has_ledger and migration_state(engine).present is None

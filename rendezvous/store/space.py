@@ -1,4 +1,4 @@
-"""The guard that keeps one job from filling the store.
+"""The guard that keeps one job from filling the store, or the disk of a SQLite ledger.
 
 When only the *headroom* is free, the running job with the largest results is paused. Part of the headroom is a
 *reserve* for small jobs: when only that is left, other large jobs are paused too. A job that stores less than the
@@ -16,6 +16,7 @@ from cachetools import TTLCache
 
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
+from rendezvous.ledger.disk import MAX_HEADROOM_BYTES, compute_headroom
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.reader import LedgerReader
@@ -24,15 +25,12 @@ from rendezvous.policy.pauses import Scope
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
 from swarm.formatting.sizes import format_bytes
-from swarm.model import Address, JobId, Refusal, RefusalCode, TaskId
+from swarm.model import TERMINAL, Address, JobId, Refusal, RefusalCode, TaskId
 from swarm.storage.blocks import Capacity
 from swarm.wire.jobs import Reservation
 
 log = structlog.get_logger()
 
-#: The store is nearly full below this much free space. The largest job then pauses, and its running tasks can finish.
-HEADROOM_SHARE: Final = 0.2
-MAX_HEADROOM_BYTES: Final = 1_000_000_000
 #: The part of the headroom that is left to small jobs.
 RESERVE_SHARE: Final = 0.25
 #: A job resumes at this multiple of the free space at which it would pause.
@@ -51,16 +49,12 @@ MAX_RESERVATIONS: Final = 1_000
 AWAITED_S: Final = 300.0
 
 
-def _compute_headroom(capacity: Capacity) -> float:
-    return min(HEADROOM_SHARE * capacity.size_bytes, MAX_HEADROOM_BYTES)
-
-
 async def has_room(ledger: Ledger, capacity: Capacity | None, job: JobId | None, size_bytes: int) -> bool:
     """Return whether a job may store more. It may use the reserve only if it leaves as much as it stores."""
     if capacity is None:
         return True
     left_bytes = capacity.free_bytes - size_bytes
-    if left_bytes >= RESERVE_SHARE * _compute_headroom(capacity):
+    if left_bytes >= RESERVE_SHARE * compute_headroom(capacity):
         return True
     return job is not None and left_bytes >= size_bytes + await ledger.read(lambda reader: reader.measure_job(job))
 
@@ -104,15 +98,33 @@ class SpaceGuard:
         while True:
             delay_s = MAX_INTERVAL_S
             try:
-                if self._ledger.cluster.holds(LeaderRole.REAPER) and (capacity := await self._store.capacity()):
+                await self._resize_reserve()
+                if self._ledger.cluster.holds(LeaderRole.REAPER) and (capacity := await self._measure()):
                     await self._check(capacity)
-                    delay_s = (capacity.free_bytes - _compute_headroom(capacity)) / MAX_BYTES_PER_S
+                    delay_s = (capacity.free_bytes - compute_headroom(capacity)) / MAX_BYTES_PER_S
             except (SwarmError, OSError) as exc:
                 log.warning("store_not_checked", reason=str(exc))
             await asyncio.sleep(min(max(delay_s, MIN_INTERVAL_S), MAX_INTERVAL_S))
 
+    async def _resize_reserve(self) -> None:
+        if (disk := self._ledger.disk) is not None:
+            counts = await self._ledger.read(LedgerReader.counts, brief=True)
+            unfinished = sum(count for status, count in counts.items() if status not in TERMINAL)
+            await asyncio.to_thread(disk.resize_reserve, unfinished)
+
+    async def _measure(self) -> Capacity | None:
+        """Return the capacity of the store or of the ledger's disk, whichever has less space left."""
+        capacities = [await self._store.capacity(), self._ledger.disk and self._ledger.disk.measure()]
+        return min(filter(None, capacities), key=lambda capacity: capacity.free_bytes, default=None)
+
+    def _describe_shortage(self) -> str:
+        disk = self._ledger.disk
+        if disk is not None and (capacity := disk.measure()).free_bytes < compute_headroom(capacity):
+            return disk.describe_shortage()
+        return "the root's store is nearly full"
+
     async def _check(self, capacity: Capacity) -> None:
-        headroom_bytes = _compute_headroom(capacity)
+        headroom_bytes = compute_headroom(capacity)
         pauses = await self._ledger.read(LedgerReader.list_space_pauses, brief=True)
         if not pauses and capacity.free_bytes >= headroom_bytes:
             return
@@ -124,7 +136,7 @@ class SpaceGuard:
             share = 1.0 if size_bytes == largest_bytes else RESERVE_SHARE
             min_free_bytes = min(size_bytes, share * headroom_bytes)
             if job not in pauses and capacity.free_bytes < min_free_bytes:
-                why = f"the root's store is nearly full, and this job's results take {format_bytes(size_bytes)}"
+                why = f"{self._describe_shortage()}, and this job's results take {format_bytes(size_bytes)}"
                 await self._ledger.call(PauseForSpace(job=job, why=why))
             elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
                 await self._resume_if_fits(capacity, job, pauses[job])

@@ -102,7 +102,7 @@ def checkpoint(location: str) -> None:
     """Return a SQLite ledger's free space to the file system. If it is busy, a later automatic checkpoint does so."""
     if file := find_sqlite_file(location):
         with (
-            contextlib.suppress(sqlite3.OperationalError),
+            contextlib.suppress(sqlite3.DatabaseError),
             contextlib.closing(connect_durably(file, timeout=0)) as connection,
         ):
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")

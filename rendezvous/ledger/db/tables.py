@@ -677,7 +677,8 @@ job_counts = Table(
     Column("job", Number, primary_key=True),
     Column("status", String, primary_key=True),
     Column("tasks", Number, nullable=False),
-    #: The uncompressed size of these tasks' results. NULL if an earlier release archived some of them.
+    #: The uncompressed size of these tasks' results. NULL if an earlier release archived some of them. In the row of
+    #: pending tasks, it is the size of all the job's tasks themselves.
     Column("result_bytes", Number),
     #: When the count last changed.
     Column("changed_at", Double),

@@ -1,7 +1,7 @@
-"""Limits on the bytes that a requester stores: the inputs and results of its jobs that have not been deleted.
+"""Limits on the bytes that a requester stores: the tasks, inputs and results of its jobs that have not been deleted.
 
-Setting a limit adds up the requester's jobs once. Uploads, results and deletions then adjust that total, so a check
-reads one row. While no requester has a limit, they run no statement for it.
+Setting a limit adds up the requester's jobs once. Tasks, uploads, results and deletions then adjust that total, so a
+check reads one row. While no requester has a limit, they run no statement for it.
 """
 
 from __future__ import annotations
@@ -11,10 +11,16 @@ from typing import Final
 from rendezvous.ledger.db.counters import STORAGE_LIMITS
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.disk import compute_headroom
 from rendezvous.ledger.models.base import Operation, Value
+from rendezvous.ledger.models.ops import Submit
+from rendezvous.ledger.models.rows import encode_body
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.formatting.sizes import format_bytes
 from swarm.model import JobId, Refusal, RefusalCode
+
+#: About what a task's rows, indexes and history take in the ledger, apart from its body.
+TASK_OVERHEAD_BYTES: Final = 500
 
 _MEASURE: Final = """
     SELECT CAST(coalesce(sum(size_bytes), 0) AS BIGINT) AS size_bytes FROM (
@@ -26,6 +32,7 @@ _FIND: Final = "SELECT used_bytes, limit_bytes FROM storage_limits WHERE owner =
 
 MEASURE_OWNER: Final = Sql(_MEASURE_OWNER)
 MEASURE_JOB: Final = Sql(_MEASURE.format(jobs="n = :job"))
+_MEASURE_JOB_BY_ID: Final = Sql(_MEASURE.format(jobs="id = :job"))
 FIND: Final = Sql(_FIND)
 INSERT: Final = Sql("""
     INSERT INTO storage_limits (owner, used_bytes, limit_bytes) VALUES (:owner, :used_bytes, :limit_bytes)
@@ -75,6 +82,33 @@ def find_limit(tx: Transaction, owner: str) -> StorageLimit | None:
         return None
     rows = tx.db.rows(FIND, owner=owner)
     return StorageLimit(*rows[0]) if rows else None
+
+
+def measure_task(body: str) -> int:
+    return len(body.encode()) + TASK_OVERHEAD_BYTES
+
+
+def check_room(tx: Transaction, op: Submit) -> Refusal | None:
+    """Reject new tasks if their owner has reached its limit, or if the ledger's disk is nearly full.
+
+    A job that stores less than the space that it leaves may use the disk's headroom.
+    """
+    if not op.tasks or op.is_follow_up:
+        return None
+    limit, disk = find_limit(tx, op.owner), tx.settings.disk
+    if limit is not None and (refusal := limit.check()):
+        return refusal
+    if disk is None or (capacity := disk.measure()).free_bytes >= compute_headroom(capacity):
+        return None
+    size_bytes = sum(measure_task(encode_body(task)) for task in op.tasks)
+    ((job_bytes,),) = tx.db.rows(_MEASURE_JOB_BY_ID, job=op.job)
+    if capacity.free_bytes - size_bytes >= size_bytes + job_bytes:
+        return None
+    return Refusal(
+        RefusalCode.STORAGE_LIMIT_EXCEEDED,
+        f"{disk.describe_shortage()}, so it accepts no further tasks of this job; "
+        "delete finished jobs with swarm rm JOB, or give the root more space",
+    )
 
 
 def add_usage(tx: Transaction, owner: str, size_bytes: int) -> None:

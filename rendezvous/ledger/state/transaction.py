@@ -340,9 +340,11 @@ class Transaction:
             self._worker_of[worker.ref] = worker
         return worker
 
-    def add(self, row: TaskRow) -> None:
+    def add(self, row: TaskRow, *, size_bytes: int) -> None:
         """Count a new task and record its first event. The caller inserts its row."""
         self._adjust_count(row.job, row.status, 1)
+        self._adjust_count(row.job, Status.PENDING, 0)  # that row has the size of all the job's tasks
+        self._result_bytes[row.job, Status.PENDING] += size_bytes
         if row.result_bytes:  # it was imported with its result
             self._result_bytes[row.job, row.status] += row.result_bytes
         self.adjust_queue(row.lane, tasks=1, ready=row.status is Status.PENDING)
@@ -550,7 +552,7 @@ class Transaction:
                 ADD_TO_JOB: [
                     (job, status._value_, delta, self._result_bytes[job, status], self.now)
                     for (job, status), delta in self._status_deltas.items()
-                    if delta
+                    if delta or self._result_bytes[job, status]
                 ],
                 ADD_TO_STATUS: [(status, delta) for status, delta in totals.items() if delta],
                 ADD_TO_DURATIONS: [

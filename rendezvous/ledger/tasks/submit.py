@@ -21,7 +21,7 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_body, encode_requirements
-from rendezvous.ledger.state.storage_limits import find_limit
+from rendezvous.ledger.state.storage_limits import check_room, measure_task
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
@@ -235,14 +235,8 @@ def _group_by_idempotency_key(ops: Sequence[Submit]) -> tuple[dict[int, Submit],
 
 
 def _check_storage(tx: Transaction, ops: Sequence[Submit]) -> dict[int, SubmitResult | Refusal]:
-    """Reject the submissions of owners that have reached their storage limits."""
-    limits = {owner: find_limit(tx, owner) for owner in {op.owner for op in ops}}
-    refusals: dict[int, SubmitResult | Refusal] = {}
-    for index, op in enumerate(ops):
-        limit = limits[op.owner]
-        if limit is not None and op.tasks and not op.is_follow_up and (refusal := limit.check()):
-            refusals[index] = refusal
-    return refusals
+    """Reject the submissions for which there is no room."""
+    return {index: refusal for index, op in enumerate(ops) if (refusal := check_room(tx, op))}
 
 
 def _check_code(tx: Transaction, ops: Sequence[Submit]) -> dict[int, Refusal]:
@@ -501,9 +495,10 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             demand_key=key,
             queue_job=queue_job,
         )
-        tx.add(row)
+        body = encode_body(task)
+        tx.add(row, size_bytes=measure_task(body))
         rows[INSERT_TASKS].append((*_first_columns(row), rank(task.priority, tx.now)))
-        rows[INSERT_BODIES].append((row.seq, encode_body(task), item.digest, task.dedupe_ttl_s))
+        rows[INSERT_BODIES].append((row.seq, body, item.digest, task.dedupe_ttl_s))
         if task.request is not None:
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *task.request))
 

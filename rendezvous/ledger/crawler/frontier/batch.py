@@ -73,7 +73,7 @@ class CrawlState:
 
     def _submit(self, *tasks: PreparedTask) -> bool:
         owner, job = self._owner, self._job_id
-        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks)
+        op = Submit(owner=owner, job=job, job_named=True, name=None, tasks=tasks, is_follow_up=True)
         return not isinstance(submit(self._tx, [op])[0], Refusal)
 
     def save(self) -> None:
