@@ -9,7 +9,7 @@ from __future__ import annotations
 import bisect
 import math
 from collections import Counter, deque
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import islice
 from operator import itemgetter
 from typing import Final
@@ -76,30 +76,28 @@ class Demand:
         return max(processes, recent) + sum(lease.is_call and not lease.is_working for lease in leases)
 
     def build_limits(
-        self, leases: Iterable[Lease], now: float, *, is_alone: bool, limits_browser: bool = False
+        self, leases: Collection[Lease], now: float, *, is_alone: bool, limits_browser: bool = False
     ) -> ClaimLimits:
         """Build the limits for a poll that lists these leases as held."""
         per_host = self._concurrency.per_host or MAX_SLOTS
         recent = Counter(host for at, host in self._finished if now - at <= LOOKAHEAD_S)
         # The root also counts the leases that only wait for their upload.
         uploading: Counter[str | None] = Counter()
-        held: Counter[str | None] = Counter()
         stalled = set()
         extra_renders = sum(now - at <= LOOKAHEAD_S for at in self._rendered_at)
         for lease in leases:
-            held[lease.host] += 1
             uploading[lease.host] += not lease.is_working
             extra_renders += lease.may_render and not lease.is_working
             if now - lease.granted_at > LOOKAHEAD_S:
                 stalled.add(lease.host)
         connected = [host for at, host in self._finished if now - at <= CONNECTED_S]
         rounds = UNCONTESTED_ROUNDS if is_alone and len(uploading) <= 1 else 1
-        self.congested.intersection_update(held)
         hosts = {}
         for host in islice(filter(None, dict.fromkeys([*uploading, *connected])), MAX_LIMITED_HOSTS):
             limit = self.lowered.get(host, per_host)
             extra = min(MAX_EXTRA_PER_HOST, max(recent[host], 0 if host in stalled else rounds * limit))
-            hosts[host] = held[host] if host in self.congested else limit + extra + uploading[host]
+            hosts[host] = limit + extra + uploading[host]
+        self._limit_congested(hosts, leases)
         tabs = self._concurrency.tabs if limits_browser else None
         return ClaimLimits(
             per_host=2 * per_host,
@@ -108,3 +106,12 @@ class Demand:
             plugin_slots=min(SAFE_SLOTS, self._concurrency.requests),
             render_slots=TASKS_PER_TAB * tabs + extra_renders if tabs else MAX_SLOTS,
         )
+
+    def _limit_congested(self, hosts: dict[str, int], leases: Iterable[Lease]) -> None:
+        """Lower the limit of each congested host to the tasks that are held there."""
+        if not self.congested:
+            return
+        held = Counter(lease.host for lease in leases)
+        self.congested.intersection_update(held)
+        for host in hosts.keys() & self.congested:
+            hosts[host] = held[host]

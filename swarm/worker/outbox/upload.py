@@ -11,7 +11,7 @@ import contextlib
 import math
 import random
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final, Protocol
 
 import attrs
@@ -251,11 +251,21 @@ class Uploads:
             )
             return
         blocks = self._storage.take_buffered(result.grant.fence)
-        await self._add_manifest(result.grant, result.manifest, body, blocks, ran_s=result.ran_s)
+        with self._release_if_full(result.grant):
+            await self._add_manifest(result.grant, result.manifest, body, blocks, ran_s=result.ran_s)
+
+    @contextlib.contextmanager
+    def _release_if_full(self, grant: Grant) -> Iterator[None]:
+        """Release a task whose reward cannot be saved. After a restart, the worker would reject its voucher."""
+        try:
+            yield
+        except StoreFull as exc:
+            self._storage.release(grant.fence)
+            self._hooks.defer(Deferred.for_full_disk(grant, exc))
 
     async def reuse(self, grant: Grant, kept: JournalRecord) -> None:
         """Reuse a retained result for a new grant of the same task."""
-        with working_on(grant.task.id, grant.fence):
+        with working_on(grant.task.id, grant.fence), self._release_if_full(grant):
             log.info("kept_result_used", kept_fence=kept.fence)
             body = kept.manifest or b""
             accepted = isinstance(kept.report, Done) and kept.report.accepted
@@ -277,11 +287,7 @@ class Uploads:
     ) -> None:
         done = msgspec.structs.replace(_build_report(grant.task.id, grant.fence, body, ran_s=ran_s), accepted=accepted)
         if self._prove is not None and manifest.is_payable and not accepted:  # otherwise no voucher is due
-            try:
-                proof = await self._prove(grant, done.cid)
-            except StoreFull as exc:  # after a restart, the worker would reject the voucher
-                await self.take(Deferred.for_full_disk(grant, exc))
-                return
+            proof = await self._prove(grant, done.cid)
             done = msgspec.structs.replace(done, proof=proof)
         refs, by_cid = manifest.new_content_refs(), {block.cid: block for block in blocks}
         by_cid[_EMPTY_BLOCK.cid] = _EMPTY_BLOCK  # a record's size cannot show that it lacks this one
