@@ -367,8 +367,7 @@ class Ledger:
     def _apply(self, ops: list[Op]) -> Group:
         if self._aborted:
             return Group(results=[self._aborted_error()] * len(ops), events=[])
-        if self.disk is not None and any(isinstance(op, _CLEANING) for op in ops):
-            self.disk.make_room()
+        self._make_room(ops)
         now = self.steady()
         reaps = [op.reaps for op in ops if isinstance(op, Sweep)]
         # The first poll after an outage may report results on leases that have expired in the meantime.
@@ -388,6 +387,10 @@ class Ledger:
         elif reaps and not any(reaps):
             self._reaping_suspended = True
         return Group(results=results, events=group.events)
+
+    def _make_room(self, ops: Sequence[Op]) -> None:
+        if self.disk is not None and any(isinstance(op, _CLEANING) for op in ops):
+            self.disk.make_room()
 
     def _resolve(
         self, futures: Sequence[asyncio.Future[Any]], results: Sequence[Any], events: Sequence[LedgerEvent]

@@ -8,6 +8,7 @@ space that it leaves is never held up.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import MutableMapping
 from typing import Final
 
@@ -110,7 +111,8 @@ class SpaceGuard:
         if (disk := self._ledger.disk) is not None:
             counts = await self._ledger.read(LedgerReader.counts, brief=True)
             unfinished = sum(count for status, count in counts.items() if status not in TERMINAL)
-            await asyncio.to_thread(disk.resize_reserve, unfinished)
+            with contextlib.suppress(OSError):  # the disk has just filled up, or has a quota
+                await asyncio.to_thread(disk.resize_reserve, unfinished)
 
     async def _measure(self) -> Capacity | None:
         """Return the capacity of the store or of the ledger's disk, whichever has less space left."""
