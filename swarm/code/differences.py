@@ -13,13 +13,13 @@ import re
 import shutil
 import sys
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.code.conda import CondaEnvironment, find_environment, find_program_environment
 from swarm.code.installed import Provider
-from swarm.code.packing import Project
+from swarm.code.packing import Project, collect_project
 from swarm.code.usage import find_distribution
 from swarm.content.environment import (
     HOME,
@@ -27,12 +27,14 @@ from swarm.content.environment import (
     TEMPORARY,
     UNKNOWN_PROGRAM,
     Kind,
+    Observation,
     stamp_variable,
 )
 from swarm.content.layout import find_root
 from swarm.formatting.paths import show_path
 from swarm.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
 from swarm.functions.imports import find_spec, resolve_import
+from swarm.privacy.known import is_dotenv
 
 #: The number of directory entries that are compared with one pattern.
 _MAX_ENTRIES: Final = 10_000
@@ -44,6 +46,7 @@ _PATH_KINDS: Final[dict[str, Kind]] = {
     Kind.DESTINATION: Kind.DESTINATION,
     Kind.SPELLING: Kind.SPELLING,
 }
+_KINDS_WITHOUT_CODE: Final = (Kind.PATH, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE, Kind.WRITTEN)
 
 
 class Difference(NamedTuple):
@@ -51,6 +54,19 @@ class Difference(NamedTuple):
 
     kind: Kind
     name: str
+
+    @property
+    def is_dotenv(self) -> bool:
+        return self.kind is Kind.PATH and is_dotenv(Path(self.name))
+
+
+def compare_without_code(observations: Iterable[Observation]) -> list[Difference]:
+    """Return the differences of another pool's call. What was sent with it is unknown, so few kinds can be compared."""
+    selected = [(kind, name) for kind, name in observations if kind in _KINDS_WITHOUT_CODE]
+    if not selected:
+        return []
+    project = collect_project((), ())
+    return [difference for kind, name in selected for difference in find_differences(kind, name, project)]
 
 
 def find_providers(kind: str, name: str, project: Project) -> list[Provider]:

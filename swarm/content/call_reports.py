@@ -56,7 +56,7 @@ class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     output: str = ""
     #: A file with the whole report, which a local worker writes if it had to shorten this one.
     path: str | None = None
-    #: See ``UrlOutcome.differences``.
+    #: The modules, packages or globals that differ between the call's worker and its caller.
     differences: tuple[str, ...] = ()
     undone: tuple[str, ...] = ()
     environment: EnvironmentReport | None = None
@@ -78,7 +78,7 @@ def encode_report(
 
     If it has to be shortened, all of it is written to a file in ``directory``, which a local pool provides.
     """
-    if not (error or output or environment or relayed):
+    if not (error or output or differences or environment or relayed):
         return ""
     whole = msgspec.json.encode(Report(error, output, None, differences, undone, environment, relayed))
     if len(whole) <= MAX_REPORT_BYTES:

@@ -170,7 +170,7 @@ class Supervision(msgspec.Struct, frozen=True, omit_defaults=True):
 class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     """A process's version of Python, and what it has observed since its last report.
 
-    A process with its caller's layout then repeats what it has lacked before, as far as there is room.
+    A process then repeats what it has lacked before, as far as there is room.
     """
 
     python: PythonVersion

@@ -169,7 +169,7 @@ class UrlOutcome(Response, frozen=True):
     output: Annotated[str, Meta(max_length=MAX_OUTPUT_CHARS)] = ""
     #: Only stored results have this. A tuple in a call's return value was converted to a list.
     has_changed_tuples: bool = False
-    #: The modules and packages that differ between a call's worker and its caller.
+    #: Only stored results have this: the modules and packages that differ between a call's worker and its caller.
     differences: Annotated[tuple[DetailText, ...], Meta(max_length=16)] = ()
     #: The effects of a call that its worker undoes (``swarm.content.call_reports.Undone``).
     undone: Annotated[tuple[Label, ...], Meta(max_length=16)] = ()

@@ -24,16 +24,17 @@ from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
-from swarm.functions.definitions import get_definition, get_globals
+from swarm.functions.definitions import get_definition
 from swarm.functions.exceptions import Describer, make_encodable
 from swarm.functions.guest import (
+    CODE_DIRECTORY,
     add_remedy,
     enter_bundle,
     get_in_place,
     get_view,
     install_observer,
     is_missing_from_lock,
-    report_scratch_paths,
+    names_temporary_file,
 )
 from swarm.functions.interpreter import NO_DESCRIPTOR
 from swarm.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
@@ -148,6 +149,7 @@ class _Runner:
         self._functions: dict[str, Callable[..., Any]] = {}
         self._classes: dict[str, Mapping[str, type]] = {}
         self._observer: ImportObserver | None = None
+        self._stamps: dict[str, str] = {}
         #: Only sent code has one.
         self._guest: Reporter | None = None
 
@@ -188,10 +190,13 @@ class _Runner:
         functions = tuple(_describe_function(name, function) for name, function in found.items())
         if any(function.is_async for function in functions):
             _get_loop()  # importing asyncio must not count towards a call's timeout
-        scripts = {
-            one.module: get_globals(found[f"{one.module}.{one.name}"]) for one in setup.locations if one.is_script
-        }
-        return Imported(functions, stamps=stamp_globals(setup.globals, scripts))
+        return Imported(functions, stamps=self._stamp_globals(setup))
+
+    def _stamp_globals(self, setup: Setup) -> dict[str, str]:
+        """Return the stamps that some globals had after their import. Other functions may have changed them since."""
+        if setup.bundle_path is not None and RUNNER not in setup.locations:
+            self._stamps = stamp_globals(Path(os.fsdecode(setup.bundle_path), CODE_DIRECTORY)) | self._stamps
+        return {key: self._stamps[key] for key in setup.globals if key in self._stamps}
 
     def run(self, request: Request, body: bytes) -> tuple[Response, bytes]:
         """Return the response to a call, and the record of its result."""
@@ -221,7 +226,8 @@ class _Runner:
             return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
         files = tuple(map(os.fsencode, encoded.files))
         if self._guest is not None:
-            report_scratch_paths(encoded.paths)
+            if get_view() is None and get_in_place() is None and names_temporary_file(encoded.data):
+                undone |= {Undone.FILE}
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""

@@ -110,10 +110,13 @@ class FunctionExecutor:
                     child.calls_left = call.max_calls_per_child or math.inf
                     await self._initialize(child, initializer, task.max_run_s)
                 await self._load(child, call)
-                response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
                 differences = self._compare(child, call.stamps or {})
+                if not differences:
+                    response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
+                    differences = self._compare(child, call.stamps or {})  # the call may import further modules
                 output = child.take_output()
                 took_s = trio.current_time() - started_at
+        _check_differences(call, differences, output)
         undone = tuple(sorted(response.undone))
         if response.reason is not None:
             is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
@@ -122,7 +125,6 @@ class FunctionExecutor:
                 response.error,
                 output,
                 directory=directory,
-                differences=differences,
                 undone=undone,
                 environment=response.environment,
             )
@@ -135,7 +137,6 @@ class FunctionExecutor:
             attachments=attachments,
             output=output,
             undone=undone,
-            differences=differences,
             environment=response.environment,
         )
 
@@ -162,10 +163,8 @@ class FunctionExecutor:
         raise NotImplementedError
 
     def _compare(self, child: ChildProcess, stamps: Stamps) -> tuple[str, ...]:
-        """Return how a child that has run a call differs from the caller. Each difference is reported once."""
-        differences = list_differences(stamps, child.stamps)
-        child.stamps.clear()
-        return differences
+        """Return how a child differs from the caller."""
+        return list_differences(stamps, child.stamps)
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         """Make sure that a child has the right version of a call's function."""
@@ -267,6 +266,14 @@ def _withdraw(name: str) -> SourceChanged:
     reason = f"{name} has changed since the worker started"
     log.warning("function_withdrawn", reason=reason, todo="restart the worker to offer the new version")
     return SourceChanged(reason, retry_after_s=0.0, site_held=True)
+
+
+def _check_differences(call: Call, differences: tuple[str, ...], output: str) -> None:
+    """Fail a call whose worker differs from its caller. With sent code, any other worker would too."""
+    if differences:
+        detail = f"the worker differs from the caller: {', '.join(differences)}"
+        report = encode_report(None, output, differences=differences)
+        raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=call.code is None, report=report)
 
 
 async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:

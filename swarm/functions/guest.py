@@ -11,11 +11,11 @@ import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import Executor
 from importlib import import_module
 from importlib.machinery import ModuleSpec
-from pathlib import Path, PurePath
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NoReturn
 
@@ -199,15 +199,12 @@ def _find_remedy(error: BaseException) -> str | None:
     return None
 
 
-def report_scratch_paths(paths: Iterable[PurePath]) -> None:
-    """Tell the caller if a result names a file that only this process can see."""
-    if any(path.is_relative_to(tempfile.gettempdir()) and os.path.exists(path) for path in paths):
-        _print_once("A returned path names a file that stays on the worker. To get it, return swarm.File(path).")
-
-
-@functools.cache
-def _print_once(text: str) -> None:
-    sys.stderr.write(f"{text}\n")
+def names_temporary_file(record: bytes) -> bool:
+    """Return whether a result has the path of a file that only this process can see."""
+    directory = os.fsencode(tempfile.gettempdir())
+    if directory not in record or not os.path.isdir(directory):
+        return False
+    return any(os.path.join(directory, name) in record for name in os.listdir(directory))
 
 
 def _refuse(*_args: Any, **_kwargs: Any) -> NoReturn:

@@ -212,8 +212,7 @@ class Reporter(CallWatcher, abc.ABC):
             self._new = []
         new = {one: encode_observation(*one) for one in candidates if not _is_provided(*one)}
         is_partial = _fill_report(observations, new.values())
-        if self._view is not None or self._is_supervised:
-            self._repeat(observations, new)
+        self._repeat(observations, new)
         observations = _add_if_room(observations, optional)
         return EnvironmentReport(OWN_PYTHON, tuple(observations), is_partial, read_files, uses=uses)
 
@@ -249,7 +248,8 @@ class Reporter(CallWatcher, abc.ABC):
                 break
             observations.append(encoded)
         for kind, name in new:
-            if kind in _REPEATED_KINDS:
+            # swarm.Pool judges each report alone, and an observation is new only once.
+            if kind in _REPEATED_KINDS or (self._view is None and self._in_place is None):
                 self._remember(kind, name)
 
     def _remember(self, kind: Kind, name: str) -> None:

@@ -8,7 +8,7 @@ import functools
 import hashlib
 import inspect
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
 from importlib.util import decode_source
 from pathlib import Path
 from types import CodeType
@@ -85,16 +85,35 @@ def _split_definitions(
             yield statement
 
 
-def list_guarded_globals(function: Callable[..., Any]) -> list[str]:
-    """Return the globals that a function reads, and that its module sets both on import and under its main guard."""
+def list_guarded_globals(function: Callable[..., Any], initializer: Callable[..., Any] | None = None) -> list[str]:
+    """Return the globals that a function uses, and that its module sets both on import and under its main guard.
+
+    Those that an initializer sets do not count, nor do those that still have the literal value of their import.
+    """
     function = inspect.unwrap(function)
     try:
         statements = ast.parse("".join(inspect.findsource(function)[0])).body
     except (OSError, SyntaxError, TypeError):  # it may be built in
         return []
-    guarded = list_assigned(part for statement in statements if is_main_guard(statement) for part in statement.body)
-    imported = list_assigned(statement for statement in statements if not is_main_guard(statement))
-    return sorted(guarded & imported & _list_read(function.__code__, function.__globals__))
+    guarded = [part for statement in statements if is_main_guard(statement) for part in statement.body]
+    imported = [statement for statement in statements if not is_main_guard(statement)]
+    names = _list_bound(guarded) & _list_bound(imported) & {function.__name__, *_list_globals(function, "LOAD_GLOBAL")}
+    while isinstance(initializer, functools.partial):
+        initializer = initializer.func
+    if inspect.isfunction(initializer):
+        names -= _list_globals(inspect.unwrap(initializer), "STORE_GLOBAL")
+    return sorted(name for name in names if not _is_unchanged(name, function.__globals__.get(name), imported))
+
+
+def _list_bound(statements: Sequence[ast.stmt]) -> set[str]:
+    return list_assigned(statements) | {one.name for one in statements if isinstance(one, ast.FunctionDef)}
+
+
+def _is_unchanged(name: str, value: object, statements: Sequence[ast.stmt]) -> bool:
+    last = [one for one in statements if name in _list_bound([one])][-1]
+    if not (isinstance(last, ast.Assign | ast.AnnAssign) and isinstance(last.value, ast.Constant)):
+        return False
+    return type(value) is type(last.value.value) and value == last.value.value
 
 
 @functools.lru_cache(maxsize=1)
@@ -129,15 +148,15 @@ def walk_code(code: CodeType) -> Iterator[CodeType]:
             yield from walk_code(constant)
 
 
-def _list_read(code: CodeType, namespace: Mapping[str, Any]) -> set[str]:
-    """Return the globals that some code reads, including through the other functions of its module."""
-    names: set[str] = set()
-    pending = [code]
+def _list_globals(function: Callable[..., Any], operation: str) -> set[str]:
+    """Return the globals to which a function applies an operation, also through the other functions of its module."""
+    namespace = function.__globals__
+    uses: set[tuple[str, str]] = set()
+    pending = [function.__code__]
     while pending:
-        code = pending.pop()
-        new = {step.argval for step in dis.get_instructions(code) if step.opname == "LOAD_GLOBAL"} - names
-        names |= new
-        pending += [constant for constant in code.co_consts if isinstance(constant, CodeType)]
-        functions = filter(inspect.isfunction, map(namespace.get, new))
-        pending += [function.__code__ for function in functions if function.__globals__ is namespace]
-    return names
+        steps = [step for code in walk_code(pending.pop()) for step in dis.get_instructions(code)]
+        new = {(step.opname, step.argval) for step in steps if step.opname.endswith("_GLOBAL")} - uses
+        uses |= new
+        functions = filter(inspect.isfunction, (namespace.get(name) for _, name in new))
+        pending += [one.__code__ for one in functions if one.__globals__ is namespace]
+    return {name for used, name in uses if used == operation}

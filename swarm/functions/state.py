@@ -13,7 +13,8 @@ import os
 import sys
 import zlib
 from argparse import Namespace
-from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator
+from pathlib import Path
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
@@ -55,14 +56,13 @@ def stamp_value(value: object) -> str:
     return f"{zlib.crc32(repr(list(parts)).encode(errors='replace')) & 0xFFFF:04x}"
 
 
-def stamp_globals(keys: Iterable[str], scripts: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:
-    """Stamp those of some globals whose modules have been imported. ``scripts`` has each script's globals."""
-    stamps = {}
-    for key in keys:
-        module, _, name = key.partition(SEPARATOR)
-        namespace = scripts.get(module) or getattr(sys.modules.get(module), "__dict__", {})
-        if name in namespace:
-            stamps[key] = stamp_value(namespace[name])
+def stamp_globals(directory: Path) -> dict[str, str]:
+    """Stamp the globals of the modules that have been imported from a directory."""
+    stamps: dict[str, str] = {}
+    for namespace in [vars(module) for module in list(sys.modules.values()) if type(module) is ModuleType]:
+        if str(namespace.get("__file__")).startswith(f"{directory}{os.sep}"):
+            prefix = name_module(namespace) + SEPARATOR
+            stamps |= {prefix + name: stamp_value(value) for name, value in list(namespace.items()) if name[:2] != "__"}
     return stamps
 
 

@@ -8,7 +8,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import Final
 
@@ -23,13 +23,13 @@ from swarm.code.installed import Installed, Provider, describe_provider
 from swarm.code.packing import Project
 from swarm.content.call_reports import INPUT_TOO_LARGE, decode_report
 from swarm.content.calls import SentCode
-from swarm.content.environment import EnvironmentReport, Observation
+from swarm.content.environment import EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.sizes import format_bytes
 from swarm.functions.distributions import SITE_DIRECTORIES, list_installed
-from swarm.model import Reason, Status
+from swarm.model import Reason
 from swarm.pool.notices import Notices
 
 _MAX_LISTED_FILES: Final = 5
@@ -42,6 +42,8 @@ _RENEWALS_FILE: Final = "renewals"
 #: These are in uv's messages, which it may wrap in a frame.
 _SERVER_ERROR: Final = re.compile(r"server\W+error\W+5\d\d")
 _PINNED_NAME: Final = re.compile(r"([a-z0-9-]{1,100})==")
+
+_Comparison = tuple[list[Provider], list[Difference]]
 
 
 class Bundle:
@@ -84,8 +86,8 @@ class Bundle:
         #: The content of ``ref``.
         self._current = project
         self._versions: Final[dict[ContentRef, Project]] = {}
-        #: The providers that have what each compared observation names.
-        self._providers: Final[LRUCache[tuple[Observation, Installed], list[Provider]]] = LRUCache(_MAX_REMEMBERED)
+        #: For each compared observation, the providers that have what it names, and its other differences.
+        self._compared: Final[LRUCache[tuple[Observation, Installed], _Comparison]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or prepare(project))
 
     def update(self, code: SentCode, labels: tuple[str, ...]) -> tuple[SentCode, tuple[str, ...]]:
@@ -115,7 +117,7 @@ class Bundle:
             self.ref = self.add_version()
 
     def review(self, result: Result, used: ContentRef, function: str) -> bool:
-        """Report how a call's worker differs, and return whether the call should be repeated with ``ref``.
+        """Add the packages that a call has lacked, and return whether it should be repeated with ``ref``.
 
         Args:
             result: The finished call.
@@ -123,22 +125,23 @@ class Bundle:
             function: Its function. Those of a drop-in share a bundle.
         """
         report = read_environment(result)
-        with self._lock, contextlib.suppress(ApiError, OSError):  # the call then keeps its result
+        with self._lock, contextlib.suppress(ApiError, OSError):  # the call then has a gap
             self._function = function
             if report is None:
                 return self._drop_optional(result, used)
             self._notices.check_report(self._function, report, self.project.dependencies)
-            lacking = dict(self._compare(report, used))
-            if not lacking:
-                return False
-            self._add(lacking.keys())
-            added = {one.name: wanted for one, wanted in lacking.items() if one.name in self._current.package_names}
-            if result.status is not Status.COMPLETED and _has_failed_for(result, [*added, *added.values()]):
-                names = sorted(describe_provider(one) for one in lacking if one.name in added)
-                self._notices.add(f"Repeating calls of {self._function}() with {list_names(names)}.")
+            lacking, _ = self._compare(report, used)
+            self._add(lacking)
+            if added := sorted(describe_provider(one) for one in lacking if one.name in self._current.package_names):
+                self._notices.add(f"Repeating calls of {function}() with {list_names(added)}.")
                 return True
-            self._notices.add_packages(self._function, [one.name for one in lacking], added)
         return False
+
+    def list_gaps(self, report: EnvironmentReport, used: ContentRef) -> list[Difference]:
+        """Return what a call that is not repeated has lacked, or has left on its worker."""
+        with self._lock:
+            lacking, differences = self._compare(report, used)
+        return differences + sorted(Difference(Kind.METADATA, describe_provider(one)) for one in lacking)
 
     def select_lacking(
         self, providers: Iterable[Provider], report: EnvironmentReport, used: ContentRef
@@ -158,7 +161,7 @@ class Bundle:
         optional = self._versions[used].package_names - self.project.package_names
         if result.reason not in (Reason.SETUP_FAILED, INPUT_TOO_LARGE) or not optional:
             return False
-        if _has_other_cause(result, self.project.package_names, optional):
+        if decode_report(result.report).differences or _has_other_cause(result, self.project.package_names, optional):
             return False
         if self._current.package_names - self.project.package_names:
             self.ref = self._send(self._prepare(self.project))
@@ -166,27 +169,28 @@ class Bundle:
             write_cache_file(self._file, [])
             self._notices.add(
                 f"A worker could not set up {self._function}().\n"
-                f"Trying again without the optional {list_names(sorted(optional))}, so results may differ."
+                f"Trying again without the optional {list_names(sorted(optional))}."
             )
         return True
 
-    def _compare(self, report: EnvironmentReport, used: ContentRef) -> Iterator[tuple[Provider, str]]:
-        """Warn of new differences, and yield each package that the worker lacked, with the name that it looked for."""
+    def _compare(self, report: EnvironmentReport, used: ContentRef) -> _Comparison:
+        """Return the packages that a worker has lacked, and its other differences."""
+        providers: set[Provider] = set()
         differences: list[Difference] = []
         project = self._versions[used]
         for kind, name in report.observations:
             key = ((kind, name), project.installed)
-            if key not in self._providers:
+            if key not in self._compared:
                 if self._comparing_s > _MAX_COMPARING_S:
                     self._notices.add_partial(self._function)
                     continue
                 started_at = time.thread_time()
-                self._providers[key] = find_providers(kind, name, project)
-                differences += find_differences(kind, name, project)
+                self._compared[key] = (find_providers(kind, name, project), list(find_differences(kind, name, project)))
                 self._comparing_s += time.thread_time() - started_at
-            for provider in self.select_lacking(self._providers[key], report, used):
-                yield provider, name
-        self._notices.add_differences(self._function, differences)
+            found, others = self._compared[key]
+            providers.update(found)
+            differences += others
+        return self.select_lacking(providers, report, used), differences
 
     def _add(self, providers: Collection[Provider]) -> None:
         versions = len(self._versions) - self._renewals
@@ -254,18 +258,6 @@ def _has_other_cause(result: Result, required: Collection[str], optional: Collec
         return True
     named = set(_PINNED_NAME.findall(output))
     return named.isdisjoint(optional) and not named.isdisjoint(required)
-
-
-def _has_failed_for(result: Result, names: Collection[str]) -> bool:
-    """Return whether a failure mentions a module. Libraries often replace ``ImportError`` with another exception."""
-    texts = [result.detail or ""]
-    error = decode_report(result.report).error
-    while error is not None:
-        if ("builtins", "ImportError") in error.classes:
-            return bool(names)
-        texts.append(error.message)
-        error = error.cause
-    return any(re.search(rf"(?i)\b{re.escape(name)}\b", text) for name in names for text in texts)
 
 
 def _describe(project: Project) -> list[str]:

@@ -280,5 +280,7 @@ def _find_route(call: Call, swarm: SharedSwarm) -> Route:
     function = getattr(module, "__dict__", {}).get(name)
     route_class = swarm.route_class if call.code is None else SentRoute
     if callable(function) and hasattr(function, "__qualname__"):
-        return route_class.for_function(get_definition(function) or define_plain(function))
-    return route_class(name=call.function, is_task=call.is_task)
+        return route_class.for_function(
+            get_definition(function) or define_plain(function), accepts_gaps=swarm.accepts_gaps
+        )
+    return route_class(name=call.function, is_task=call.is_task, accepts_gaps=swarm.accepts_gaps)

@@ -452,7 +452,7 @@ class Dispatcher:
             return
         if result.reason in call.route.fatal_reasons:
             raise call.route.read_failure(result)
-        session.watcher.check_result(result, call.route)
+        session.watcher.check_result(result)
         call.route.deliver(result, call.future, self._swarm.stream)
         if not call.future.cancelled():
             self._forget(call)
@@ -464,6 +464,7 @@ class Dispatcher:
             self.on_poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
+                session.router.withdraw_outdated(self._list_pending())
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)

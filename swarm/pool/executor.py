@@ -97,6 +97,8 @@ class Pool(Executor):
         settle: Pay for each ``task`` on chain (the default), or with vouchers on a payment ``channel``.
         max_tasks_per_child: The number of calls after which a process is replaced.
         include: Data files and directories to send with the code, if that is sent.
+        accept_gaps: Return a result even if its call has missed a file, a variable or a package, or has had other
+            modules or globals than this program. By default, such a call raises ``swarm.errors.GapError``.
 
     Raises:
         ConfigurationError: An option is invalid.
@@ -134,6 +136,7 @@ class Pool(Executor):
         settle: Settle | str | None = None,
         max_tasks_per_child: int | None = None,
         include: Iterable[str | os.PathLike[str]] = (),
+        accept_gaps: bool = False,
     ) -> None:
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
@@ -162,6 +165,7 @@ class Pool(Executor):
         paths = [include] if isinstance(include, str | os.PathLike) else include
         self._included: Final = [Path(os.path.abspath(path)) for path in paths]
         self._client: Final = client
+        self._accepts_gaps: Final = accept_gaps
         self._is_shut_down = False
         self._reset()
         _pools.add(self)
@@ -187,7 +191,8 @@ class Pool(Executor):
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> CallFuture[T]:
         """Schedule ``fn(*args, **kwargs)``, and return a future for its result.
 
-        If the call fails, the future's exception is a ``TaskError``.
+        If the call fails, the future's exception is a ``TaskError``. If its worker has lacked something that this
+        program has, the exception is a ``GapError``.
 
         Raises:
             ConfigurationError: Workers cannot run the function.
@@ -375,6 +380,7 @@ class Pool(Executor):
                         hint = "omit reward, or run: swarm login URL"
                         raise ConfigurationError("the local swarm cannot pay rewards", hint=hint)
                     swarm = LocalSwarm(self._processes, self._options.labels, os.environ)
+                swarm.accepts_gaps = self._accepts_gaps
                 self._chosen = swarm, CallBuilder(swarm.open_route, is_spot_checked=self._options.is_spot_checked)
             return self._chosen
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import collections
 import os
 import tempfile
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from swarm.content.environment import OWN_PYTHON, TEMPORARY, EnvironmentReport, Kind
 from swarm.formatting import shell
-from swarm.formatting.counts import format_list, list_names
+from swarm.formatting.counts import list_names
 from swarm.formatting.terminal import escape_line, escape_text, wrap_notice
 from swarm.pool.log import POOL_LOG
 from swarm.privacy.names import is_environment, is_secret_path
@@ -22,13 +22,16 @@ if TYPE_CHECKING:
 
 #: What a function has done, and the remedy.
 _TEXTS: Final = {
-    Kind.MODULE: ("looked for modules that were not sent", "Name them in include=[...]."),
+    Kind.MODULE: ("looked for modules that were not sent", "Name the modules' files in include=[...]."),
     Kind.PATH: (
         "looked for files that only this machine has",
-        "Pass pool.put(path), or name files beside the code in include=[...].",
+        "Name the files in include=[...], or pass pool.put(path).",
     ),
     Kind.DESTINATION: ("tried to write to directories that only this machine has", "Return swarm.File(path)."),
-    Kind.PROGRAM: ("looked for programs that its worker lacks", "Ask the worker's owner to install them below /usr."),
+    Kind.PROGRAM: (
+        "looked for programs that its worker lacks",
+        "Pass pool.put(program), or install it on the workers.",
+    ),
     Kind.SYSTEM_PROGRAM: (
         "needs these from a conda environment that was not sent",
         "Only a program on Linux with glibc can send it.",
@@ -51,12 +54,10 @@ _TEXTS: Final = {
         "registered finalizers, which workers do not run",
         "Let each call save or return its own results.",
     ),
-    Kind.VARIABLE: ("read environment variables that are not sent", "Pass their values as arguments."),
-    Kind.WRITTEN: ("wrote files that stay on its worker", "To get a file, return swarm.File(path)."),
+    Kind.VARIABLE: ("read environment variables that are not sent", "Pass the variables' values as arguments."),
+    Kind.WRITTEN: ("wrote files that stay on its worker", "Return swarm.File(path), or delete the file in the call."),
 }
 PRIVATE_REMEDY: Final = "That stays private. Read it in the program, and pass on only what calls need."
-#: The number of differences of one kind that a pool names.
-_MAX_NAMES: Final = 20
 
 
 class Notices:
@@ -69,8 +70,6 @@ class Notices:
         #: The record for each set of hosts. A permanent swarm has None, because its workers may be others in each run.
         self.audiences: Final[dict[object, Disclosures | None]] = {}
         self._messages: Final[set[str]] = set()
-        self._packages: Final[set[str]] = set()
-        self._named: Final[dict[Kind, set[str]]] = collections.defaultdict(set)
 
     def add(self, message: str, *, key: str | None = None) -> None:
         """Log a message, unless it has been logged, or another with the same key. See ``wrap_notice`` for its form."""
@@ -113,47 +112,14 @@ class Notices:
     def add_partial(self, function: str) -> None:
         self.add(f"{function}() looked for too many things that its worker lacks.\nOnly the first were checked.")
 
-    def add_packages(self, function: str, names: Iterable[str], added: Container[str]) -> None:
-        """Name the packages that a call ran without. ``added`` are those that later calls get."""
-        new = sorted(set(names) - self._packages)
-        self._packages.update(new)
-        heading = f"Results may differ: {function}() ran without packages that you have:"
-        if sent := [name for name in new if name in added]:
-            self.add(f"{format_list(heading, sent)}\nNew calls and later runs get them.")
-        if others := [name for name in new if name not in added]:
-            self.add(f"{format_list(heading, others)}\nTo send them, import them in the function's module.")
-
-    def add_differences(self, function: str, differences: Iterable[tuple[Kind, str]]) -> None:
-        """Name the differences that are new. Of the files with one directory and suffix, the first stands for all."""
-        new = collections.defaultdict(list)
-        for kind, name in differences:
-            key = name
-            if kind in (Kind.PATH, Kind.WRITTEN) and "/" in name:
-                key = f"{os.path.dirname(name)}/*{os.path.splitext(name)[1]}"
-            named = self._named[kind]
-            if key not in named and len(named) <= _MAX_NAMES:
-                named.add(key)
-                new[kind].append(name if len(named) <= _MAX_NAMES else "and more, which are not listed")
-        private = [name for name in new[Kind.PATH] if is_secret_path(name)]
-        if private:
-            heading = f"{function}() looked for private files, which stay on this machine:"
-            self.add(f"{format_list(heading, private)}\nIf it needs one of their values, pass that as an argument.")
-        new[Kind.PATH] = [name for name in new[Kind.PATH] if name not in (*private, *new[Kind.DESTINATION])]
-        for kind, names in new.items():
-            if names:
-                self._add_difference(function, kind, names)
-
     def describe_difference(self, kind: Kind, name: str) -> tuple[str, str]:
         """Return a clause that says what a call has done, with the name on its own line, and the remedy."""
-        return f"it {_describe_action(kind)}\n  {escape_line(name)}", self._find_remedy(kind, escape_line(name))
-
-    def _add_difference(self, function: str, kind: Kind, names: list[str]) -> None:
-        self.add(f"{format_list(f'{function}() {_describe_action(kind)}', names)}\n{self._find_remedy(kind, names[0])}")
+        return f"it {describe_action(kind)}\n  {escape_line(name)}", self._find_remedy(kind, escape_line(name))
 
     def _find_remedy(self, kind: Kind, name: str) -> str:
         if kind is Kind.PATH and is_secret_path(name):
             return PRIVATE_REMEDY
-        remedy = self._remedies.get(kind, _TEXTS[kind][1])
+        remedy = self._remedies.get(kind, get_remedy(kind))
         if "{path}" not in remedy:
             return remedy
         if _is_in_environment(name):
@@ -166,7 +132,11 @@ class Notices:
         return remedy
 
 
-def _describe_action(kind: Kind) -> str:
+def get_remedy(kind: Kind) -> str:
+    return _TEXTS[kind][1]
+
+
+def describe_action(kind: Kind) -> str:
     return _TEXTS[kind][0] + (", such as:" if kind in (Kind.PATH, Kind.WRITTEN) else ":")
 
 

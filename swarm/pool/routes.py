@@ -16,7 +16,7 @@ from swarm.content.calls import LOCAL_KIND, LocalCall, SentCode, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoded, Encoding
-from swarm.errors import ConfigurationError, MalformedInput, TaskError
+from swarm.errors import ConfigurationError, GapError, MalformedInput, TaskError
 from swarm.formatting import shell
 from swarm.formatting.ids import shorten_address
 from swarm.formatting.terminal import escape_line, escape_text
@@ -25,6 +25,7 @@ from swarm.functions.stamps import Stamps
 from swarm.model import Cid, Reason, RefusalCode, Status, TaskId
 from swarm.pool.exceptions import ErrorBuilder
 from swarm.pool.futures import CallFuture, assign_id, fail, force_cancel, succeed
+from swarm.pool.gaps import build_gap_error
 from swarm.pool.log import POOL_LOG
 
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
@@ -34,12 +35,10 @@ _TIMEOUT_WARNING: Final = (
     "%s() raised TimeoutError, which looks like a timeout of result().\n"
     "If you poll with `except TimeoutError`, catch swarm.TaskError first."
 )
-_UNDONE_WARNINGS: Final[Mapping[str, str]] = {
-    Undone.DIRECTORY: "%s() changed the working directory, which is restored after each call.\n"
-    "To keep it, change it in Pool(initializer=...). Otherwise, use contextlib.chdir.",
-    Undone.FILE: "%s() returned the name of a temporary file, which its worker deletes.\n"
-    "Return swarm.File(path), or write to a directory that you pass as an argument.",
-}
+_DIRECTORY_WARNING: Final = (
+    "%s() changed the working directory, which is restored after each call.\n"
+    "To keep it, change it in Pool(initializer=...). Otherwise, use contextlib.chdir."
+)
 
 
 @attrs.frozen(kw_only=True)
@@ -66,6 +65,7 @@ class Route:
     #: See ``Call``.
     max_per_worker: int | None = None
     relays_output: bool = False
+    accepts_gaps: bool = False
     #: The modules or globals that workers compare with their own.
     stamps: Stamps | ContentRef | None = None
 
@@ -94,16 +94,23 @@ class Route:
         assign_id(future, result.task)
         if result.status is Status.CANCELLED:
             force_cancel(future)
-        elif result.status is not Status.COMPLETED:
-            fail(future, self.read_failure(result))
+            return
+        error = value = None
+        if result.status is not Status.COMPLETED:
+            error = self.read_failure(result)
         else:
             try:
                 value = self._read_value(result, stream)
             except MalformedInput as exc:
                 message = f"the result cannot be read: {escape_line(str(exc))}"
-                fail(future, TaskError(self.name, result.task, UNREADABLE, message))
-            else:
-                succeed(future, value)
+                error = TaskError(self.name, result.task, UNREADABLE, message)
+        if not self.accepts_gaps and (gap := self._find_gap_error(result)):
+            gap.__cause__ = error
+            fail(future, gap)
+        elif error is not None:
+            fail(future, error)
+        else:
+            succeed(future, value)
 
     def read_failure(self, result: Result) -> TaskError:
         """Return the error of a failed call, and print the output that came with it."""
@@ -115,10 +122,18 @@ class Route:
     def check_refusals(self, _codes: Container[str], _message: str, /) -> None:
         """Raise ``ConfigurationError`` if a call that workers refuse for these reasons will never run."""
 
-    def describe_differences(self, worker: str, /) -> tuple[str, str]:
-        """Return the heading and the remedy for a list of stamps that differ on a worker."""
-        heading = f"Results may differ from this program's, because worker {shorten_address(worker)} has:"
-        return heading, "Update that worker, and restart it."
+    def _find_gap_error(self, result: Result) -> GapError | None:
+        if differences := decode_report(result.report).differences:
+            return build_gap_error(*self._describe_stamps(result), differences)
+        if result.manifest is not None and any(Undone.FILE in one.undone for one in result.manifest.outcomes):
+            cause = f"{self.name}() returned the name of a temporary file, which its worker deletes."
+            return build_gap_error("Return swarm.File(path) instead of the path.", cause)
+        return None
+
+    def _describe_stamps(self, result: Result) -> tuple[str, str]:
+        """Return the remedy and the heading for the stamps that differ on a worker."""
+        worker = escape_line(shorten_address(result.worker or ""))
+        return "Update the worker, and restart it.", f"Worker {worker} would run {self.name}() with:"
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> TaskError:
         builder = ErrorBuilder(function=self.name, codec=self.codec, is_task=self.is_task, escapes_text=escapes_text)
@@ -141,9 +156,8 @@ class Route:
         return self.codec.decode_result(result.raw_record, partial(_open_file, outcome, stream))
 
     def _report_undone(self, effects: Sequence[str]) -> None:
-        for effect in effects:
-            if self.is_task and effect in _UNDONE_WARNINGS:
-                _warn_once(_UNDONE_WARNINGS[effect], self.name)
+        if self.is_task and Undone.DIRECTORY in effects:
+            _warn_once(_DIRECTORY_WARNING, self.name)
 
 
 @attrs.frozen(kw_only=True)

@@ -17,16 +17,16 @@ from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, SentCode, na
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
-from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
+from swarm.errors import ApiError, ConfigurationError, GapError, SwarmError, UnsupportedValue
 from swarm.formatting import shell
 from swarm.functions.definitions import Definition
 from swarm.functions.imports import locate_script
-from swarm.functions.source import list_guarded_globals
 from swarm.functions.stamps import Stamps, list_stamps
-from swarm.functions.state import SEPARATOR, list_globals, stamp_value
+from swarm.functions.state import list_globals, stamp_value
 from swarm.jobs.job_options import JobOptions
 from swarm.model import JobId, Status, TaskId
 from swarm.pool.calls import Draft, PendingCall
+from swarm.pool.gaps import build_difference_error
 from swarm.pool.log import POOL_LOG
 from swarm.pool.notices import Notices
 from swarm.pool.routes import InstalledRoute, Route, format_worker_command
@@ -72,9 +72,22 @@ class SentRoute(Route):
             )
         return f"No worker accepts your code, so {self.name}() is waiting. To start one, run:\n  {command}"
 
-    def describe_differences(self, _worker: str) -> tuple[str, str]:
-        heading = f"Results may differ, because {self.name}() sees other values of these globals:"
-        return heading, "Workers import your modules again, so pass the values as arguments."
+    def _find_gap_error(self, result: Result) -> GapError | None:
+        from swarm.code.differences import compare_without_code  # other pools need none of their imports
+        from swarm.pool.bundles import read_environment
+
+        if (error := super()._find_gap_error(result)) or (report := read_environment(result)) is None:
+            return error
+        if self.bundle is None or self.code is None:
+            differences = compare_without_code(report.observations)
+        else:
+            differences = self.bundle.list_gaps(report, self.code.bundle)
+        # A dotenv file matters only through its variables, which are compared one by one.
+        return build_difference_error(self.name, (one for one in differences if not one.is_dotenv))
+
+    def _describe_stamps(self, _result: Result) -> tuple[str, str]:
+        cause = f"Workers import your modules again, so {self.name}() would see other values of:"
+        return "Pass the values of these globals as arguments.", cause
 
 
 class Router:
@@ -84,7 +97,10 @@ class Router:
         included: The data files and directories that are sent with the code.
     """
 
-    def __init__(self, client: Client, job: JobId, options: JobOptions, included: Sequence[Path]) -> None:
+    def __init__(
+        self, client: Client, job: JobId, options: JobOptions, included: Sequence[Path], *, accepts_gaps: bool
+    ) -> None:
+        self._accepts_gaps: Final = accepts_gaps
         self._client: Final = client
         self._job: Final = job
         self._options: Final = options
@@ -142,6 +158,17 @@ class Router:
                 call.withdrawn = call.task_id
             self._client.cancel_tasks([str(call.task_id) for call in stranded])
 
+    def withdraw_outdated(self, calls: Sequence[PendingCall]) -> None:
+        """Replace the waiting calls whose bundle has since gained packages, so that they do not run twice."""
+        tasks = []
+        for call in calls:
+            task = call.task_id
+            if task is not None and task != call.withdrawn and call.route.refresh() is not call.route:
+                call.withdrawn = task
+                tasks.append(task)
+        if tasks:
+            self._client._cancel_waiting_tasks(tasks)
+
     def _postpone(self, key: int, definition: Definition) -> None:
         if key not in self._next_checks:
             route = SentRoute.for_function(definition)
@@ -192,6 +219,8 @@ class Router:
         return self._add_stamps([InstalledRoute.for_function(definition) for definition in definitions], stamps)
 
     def _add_stamps(self, routes: Sequence[Route], stamps: Stamps) -> list[Route]:
+        if self._accepts_gaps:
+            return [attrs.evolve(route, accepts_gaps=True) for route in routes]
         data = msgspec.json.encode(stamps)
         sent = self._client.upload_input(self._job, data) if len(data) > MAX_INLINE_STAMPS_BYTES else stamps or None
         return [attrs.evolve(routes[0], stamps=sent), *routes[1:]]
@@ -227,10 +256,9 @@ def _list_definitions(draft: Draft) -> list[Definition]:
 
 
 def _stamp_globals(definitions: Sequence[Definition], modules: Container[str]) -> Stamps:
-    """Stamp a function's globals, except those that its initializer may set, or of which the pool has warned."""
+    """Stamp a function's globals, except those that its initializer may set."""
     first, *initializers = definitions
     skipped = {key for initializer in initializers for key in list_globals(initializer.function, modules)}
-    skipped.update(first.location.module + SEPARATOR + name for name in list_guarded_globals(first.function))
     values = list_globals(first.function, modules)
     return {key: stamp_value(value) for key, value in values.items() if key not in skipped}
 

@@ -28,6 +28,7 @@ from swarm.jobs.runner import CANCEL_TIMEOUT_S, Run, open_run
 from swarm.model import Cid
 from swarm.net.interruption import ThreadGroup
 from swarm.pool.calls import CallBuilder, Draft
+from swarm.pool.gaps import build_gap_error
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import BROKER, PROCESSES_VARIABLE, Processes
 from swarm.pool.routes import InstalledRoute, LocalRoute, Route
@@ -81,6 +82,7 @@ class SharedSwarm:
     #: The program runs the calls itself while they would wait.
     is_sharing = False
     reports_waits = True
+    accepts_gaps = False
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
@@ -100,7 +102,7 @@ class SharedSwarm:
                 hint="move it to a module and import it; in a notebook, start its cell with: %%writefile tasks.py\n"
                 "or use swarm.ProcessPoolExecutor, which runs a notebook's functions",
             )
-        _report_guarded_globals(definition)
+        self._check_globals(definition)
         return InstalledRoute.for_function(definition)
 
     def prepare(self, draft: Draft, calls: CallBuilder) -> None:
@@ -147,6 +149,14 @@ class SharedSwarm:
     def interrupt_exit(self) -> None:
         """Keep ``stop_processes`` from waiting for the threads of those processes."""
 
+    def _check_globals(self, definition: Definition) -> None:
+        """Raise ``GapError`` if a script's main block sets globals that one of its functions reads."""
+        if self.accepts_gaps or not definition.location.main_file:
+            return
+        if names := list_guarded_globals(definition.function, self._processes.initializer):
+            cause = f"Workers do not run the main block, which sets globals that {definition.name}() uses:"
+            raise build_gap_error("Pass the values of these globals as arguments.", cause, names)
+
     def _report_own_path(self, draft: Draft) -> None:
         if not self._has_reported_path and (path := next(filter(os.path.exists, draft.arguments.paths), None)):
             self._has_reported_path = True
@@ -173,9 +183,10 @@ class LocalSwarm(SharedSwarm):
         self._starter: Starter | None = None
 
     def open_route(self, definition: Definition) -> Route:
-        if definition.is_task and self._processes.context is None:
-            _report_guarded_globals(definition)
-        return LocalRoute.for_function(definition)
+        is_first_plain = self._starter is None and not definition.is_task
+        if self._processes.context is None and not (is_first_plain or self.protected_calls):  # see _open_starter
+            self._check_globals(definition)
+        return LocalRoute.for_function(definition, accepts_gaps=self.accepts_gaps)
 
     def prepare(self, draft: Draft, calls: CallBuilder) -> None:
         if self._starter is None:
@@ -266,7 +277,7 @@ def open_session(
     threads.start(send_heartbeats, "pool_heartbeat")
     resources.callback(has_heartbeat.wait, CANCEL_TIMEOUT_S)  # the first one tells the root when to delete the job
     has_router = swarm.route_class.is_offered and not swarm.is_drop_in
-    router = Router(client, run.job, options, included) if has_router else None
+    router = Router(client, run.job, options, included, accepts_gaps=swarm.accepts_gaps) if has_router else None
     reports_waits = swarm.reports_waits and not swarm.is_sharing
     watcher = Watcher(client, run.job, options.labels, get_connections().shows_progress, reports_waits=reports_waits)
     return Session(run, TaskBuilder(client, run.job, options), watcher, router)
@@ -280,17 +291,6 @@ def check_not_importing() -> None:
             hint='move that code under: if __name__ == "__main__":\n'
             "or use swarm.ProcessPoolExecutor, which needs no guard",
         )
-
-
-def _report_guarded_globals(definition: Definition) -> None:
-    if definition.location.main_file:
-        for name in list_guarded_globals(definition.function):
-            POOL_LOG.warning(
-                '%s() reads %s, which is changed under if __name__ == "__main__".\n'
-                "Workers do not run that block, so pass the value as an argument.",
-                definition.name,
-                name,
-            )
 
 
 def run_initializer(initializer: Callable[..., object], initargs: Sequence[Any]) -> None:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from swarm.api.results import Result
-from swarm.content.call_reports import decode_report
 from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.formatting.ids import shorten_id
 from swarm.formatting.terminal import escape_line, escape_text, fit
@@ -16,7 +15,6 @@ from swarm.jobs.job_options import JobOptions
 from swarm.model import TERMINAL, UNCONFIRMED, JobId, RefusalCode, Status, TaskId
 from swarm.pool.calls import PendingCall
 from swarm.pool.log import POOL_LOG
-from swarm.pool.routes import Route
 from swarm.wire.preparations import PreparationView, summarize_preparations
 from swarm.wire.workers import CALL_RETRIED, Stall
 
@@ -88,7 +86,6 @@ class Watcher:
         self._warnings: dict[str, str] = {}
         self._doubts: set[str | None] = set()
         self._faults: set[str] = set()
-        self._differences: set[tuple[str, str]] = set()
         #: For each call that has finished but is still pending, the number of checks that have found it.
         self._undelivered: dict[TaskId, int] = {}
         self._finished = 0
@@ -172,23 +169,13 @@ class Watcher:
             lines = ["Calls are waiting for cores that other jobs hold:", *map(escape_line, holders)]
             POOL_LOG.warning("%s\nFor details, run: swarm why %s", "\n  ".join(lines), shorten_id(self._job))
 
-    def check_result(self, result: Result, route: Route) -> None:
-        """Warn if a result was accepted without the spot check that it was due, or if its worker's modules differ."""
+    def check_result(self, result: Result) -> None:
+        """Warn if a result was accepted without the spot check that it was due."""
         self._has_new_result = True
-        if differences := _read_differences(result):
-            self._warn_of_differences(result, route, differences)
         if result.reason == UNCONFIRMED and result.detail not in self._doubts:
             self._doubts.add(result.detail)
             hint = f"To count such results, run: swarm show {self._job}"
             POOL_LOG.warning("Task %s completed, but %s. %s", result.task, result.detail, hint)
-
-    def _warn_of_differences(self, result: Result, route: Route, differences: Iterable[str]) -> None:
-        worker = result.worker if result.manifest is None else result.manifest.worker
-        message, remedy = route.describe_differences(worker or "")
-        new = [difference for difference in differences if (message, difference) not in self._differences]
-        self._differences.update((message, difference) for difference in new)
-        if new:
-            POOL_LOG.warning("%s\n%s", "\n  ".join(map(escape_line, (message, *new))), remedy)
 
     def _warn_of_faults(self, faults: Iterable[Stall]) -> None:
         for fault in faults:
@@ -245,9 +232,3 @@ def _format_fault(fault: Stall) -> str:
         message, _NOTICE_WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False
     )
     return f"{wrapped}\n{escape_line(fault.hint)}."
-
-
-def _read_differences(result: Result) -> tuple[str, ...]:
-    if result.manifest is not None and result.manifest.outcomes:
-        return result.manifest.outcomes[0].differences
-    return decode_report(result.report).differences if result.report else ()

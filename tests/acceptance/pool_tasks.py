@@ -14,7 +14,7 @@ import swarm
 
 @swarm.task
 def echo(*args, **kwargs):
-    return [args, kwargs]
+    return [list(args), kwargs]
 
 
 @swarm.task

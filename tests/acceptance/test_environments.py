@@ -1,4 +1,4 @@
-"""A sandboxed worker has the program's environment, or the pool says what differs."""
+"""A sandboxed worker has the program's environment, or its calls raise an error that says what differs."""
 
 import importlib
 import mimetypes
@@ -19,11 +19,15 @@ from tests.acceptance.calls import lock_package, result, run_bundle
 MAIN = """
 if __name__ == "__main__":
     import sys, swarm
-    with swarm.Pool() as pool:
-        print([future.result() for future in [pool.submit(f) for _ in range(3)]])
-    if sys.argv[1:]:
-        print([future.result() for future in swarm.Pool().attach(pool.job)])
+    def show(futures):
+        print([type(future.exception()).__name__ if future.exception() else future.result() for future in futures])
+        print(futures[0].exception() or "", end="", file=sys.stderr)
+    with swarm.Pool(accept_gaps="accept" in sys.argv, include=[one for one in sys.argv if "json" in one]) as pool:
+        show([pool.submit(f) for _ in range(3)])
+    if "attach" in sys.argv:
+        show(swarm.Pool(accept_gaps="accept" in sys.argv).attach(pool.job))
 """
+GAPS = str(["GapError"] * 3)
 LOOKUPS = """
 import configparser, glob, importlib, netrc, os, pkgutil, shutil, subprocess, tempfile
 from contextlib import suppress
@@ -85,7 +89,7 @@ def f():
 
 
 def run(lab, directory, source, *arguments, **variables):
-    """Run a program, and return its output and the warnings that follow the notice about its code."""
+    """Run a program, and return its output and the messages that follow the notice about its code."""
     write_files(directory, {"job.py": textwrap.dedent(source) + MAIN})
     done = lab.run_program(directory / "job.py", *arguments, **variables)
     assert done.returncode == 0, done.stderr
@@ -97,7 +101,7 @@ def install(index, directory, name, source="", **options):
     write_files(directory / "site", list_files(name, "1.0", source, **options))
 
 
-def test_what_only_one_machine_has_is_named_once(lab, tmp_path):
+def test_the_error_names_what_only_one_machine_has(lab, tmp_path):
     project = tmp_path / "project"
     paths = ["settings.ini", "a.csv", "deep/b.tsv", "model.bin", "home/.lab.ini", "parts/777.txt", "plugin.py"]
     paths += ["addons/a.py", "home/job.lock", "home/.netrc"]
@@ -109,7 +113,21 @@ def test_what_only_one_machine_has_is_named_once(lab, tmp_path):
     assert sorted(named) == sorted([*paths, *others, "/tmp/results/out.txt", "~/.lab/out.txt", "$TMPDIR/out.txt"])
 
 
-def test_harmless_lookups_cause_no_warning(lab, tmp_path):
+def test_a_missed_file_fails_every_call_until_it_is_sent_or_the_gap_is_accepted(lab, tmp_path):
+    write_files(tmp_path, {"rates.json": "12"})
+    source = """
+        import functools, os
+        @functools.cache
+        def f(): return int(open("rates.json").read()) if os.path.exists("rates.json") else 10
+    """
+    output, error = run(lab, tmp_path, source, "attach")
+    assert output == f"{GAPS}\n{GAPS}"
+    assert error.startswith("Name the files in include=[...]")
+    assert run(lab, tmp_path, source, tmp_path / "rates.json") == ("[12, 12, 12]", "")
+    assert run(lab, tmp_path, source, "accept", "attach") == ("[10, 10, 10]\n[10, 10, 10]", "")
+
+
+def test_harmless_lookups_are_no_gaps(lab, tmp_path):
     install(lab.index, tmp_path, "cachinglib", CACHING_LIBRARY)
     write_files(tmp_path, {"home/.labrc": "", "unrelated.txt": ""})
     expected = [("127.0.0.1", mimetypes.guess_type("a.docx")[0])] * 3
@@ -134,23 +152,23 @@ def test_an_import_that_fails_for_metadata_is_repeated(lab, tmp_path):
     assert run(lab, tmp_path, source)[0] == str(["1.0"] * 3)
 
 
-def test_a_package_that_a_call_did_without_is_named_and_added(lab, tmp_path):
+def test_a_call_that_did_without_a_package_is_repeated_with_it(lab, tmp_path):
     plugin = {"theme-1.0.dist-info/entry_points.txt": "[lab.themes]\ndark = theme"}
     install(lab.index, tmp_path, "theme", extra_files=plugin)
     source = "from importlib.metadata import entry_points\ndef f(): return len(entry_points(group='lab.themes'))"
-    _, warnings = run(lab, tmp_path, source)
-    assert warnings.endswith("ran without packages that you have:\n  theme\nNew calls and later runs get them.\n")
+    assert run(lab, tmp_path, source) == ("[1, 1, 1]", "Repeating calls of job.f() with theme.\n")
     assert run(lab, tmp_path, source) == ("[1, 1, 1]", "")
 
 
-def test_an_optional_package_that_workers_cannot_install_is_dropped(lab, tmp_path):
+def test_an_optional_package_that_workers_cannot_install_is_a_gap(lab, tmp_path):
     private = Index(tmp_path / "private")
     install(private, tmp_path, "inhouse")
     install(lab.index, tmp_path, "tolerant", "try:\n  import inhouse\nexcept ImportError:\n  pass")
     source = "import tolerant\ndef f(): return 1"
     output, warnings = run(lab, tmp_path, source, PIP_EXTRA_INDEX_URL=private.directory.as_uri())
-    assert output == "[1, 1, 1]"
-    assert "without the optional inhouse" in warnings
+    assert output == GAPS
+    assert warnings.endswith("ran without packages that could not be added:\n  inhouse")
+    assert run(lab, tmp_path, source, "accept", PIP_EXTRA_INDEX_URL=private.directory.as_uri())[0] == "[1, 1, 1]"
 
 
 def test_optional_packages_are_not_blamed_for_a_required_one(lab, tmp_path):

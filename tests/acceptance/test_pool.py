@@ -25,7 +25,7 @@ from harness.scene import PROJECT, Scene, until
 from swarm.client import Client
 from swarm.content.call_text import format_call
 from swarm.crawler.outputs.car.writer import write_archive
-from swarm.errors import ApiError
+from swarm.errors import ApiError, GapError
 from swarm.protocol.identity import ETH_FILE
 from tests.acceptance import pool_tasks as tasks
 from tests.acceptance.calls import failure, result
@@ -85,7 +85,7 @@ def test_map_stores_one_result_per_call_in_an_ordinary_job(shared):
 
 def test_values_arrive_unchanged(pool):
     value = {"z": [b"\0\xff", -(2**200), 1.0, True, None, "\0é"], "a": {"$bytes": "x"}}
-    assert repr(result(pool.submit(tasks.echo, value, fn=(1, 2)))) == repr([[value], {"fn": [1, 2]}])
+    assert repr(result(pool.submit(tasks.echo, value, fn=(1, 2)))) == repr([[value], {"fn": (1, 2)}])
 
 
 def test_large_values_travel_by_cid(pool, client):
@@ -117,10 +117,11 @@ def test_restored_directory_is_reported_once(pool, caplog, function):
         assert caplog.text.count("changed the working directory") == warnings
 
 
-def test_name_of_a_deleted_file_is_reported_once(pool, caplog):
-    for keeps_file, returns_name, warnings in ((True, False, 0), (False, True, 0), (True, True, 1), (True, True, 1)):
-        result(pool.submit(tasks.write_temporary, keeps_file=keeps_file, returns_name=returns_name))
-        assert caplog.text.count("returned the name of a temporary file") == warnings
+def test_name_of_a_deleted_file_is_a_gap(pool):
+    result(pool.submit(tasks.write_temporary, keeps_file=True, returns_name=False))
+    result(pool.submit(tasks.write_temporary, keeps_file=False, returns_name=True))
+    with pytest.raises(GapError, match="returned the name of a temporary"):
+        result(pool.submit(tasks.write_temporary, keeps_file=True, returns_name=True))
 
 
 def test_directory_goes_in_and_a_file_comes_back(client, tmp_path):

@@ -26,7 +26,7 @@ from swarm.content.locations import Location
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
 from swarm.dropin.encoding.loggers import describe_logging
 from swarm.dropin.receiving.output import OutputRelay
-from swarm.errors import ApiError, ConfigurationError
+from swarm.errors import ApiError, ConfigurationError, GapError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask
 from tests.acceptance.calls import build_archive, failure, lock_package, result, run_bundle
@@ -67,9 +67,12 @@ def functions():
     del sys.modules["sent_functions"]
 
 
+accepts_gaps = pytest.mark.parametrize("pool", ["accept_gaps"], indirect=True)
+
+
 @pytest.fixture
-def pool(lab):
-    pool = swarm.Pool(client=lab.connect())
+def pool(lab, request):
+    pool = swarm.Pool(client=lab.connect(), accept_gaps=hasattr(request, "param"))
     yield pool
     pool.shutdown(cancel_futures=True)
 
@@ -146,15 +149,15 @@ def test_a_reloaded_function_is_sent_again(pool, tmp_path, monkeypatch):
     assert result(pool.submit(importlib.reload(module).f)) == "newer"
 
 
-def test_each_function_of_a_module_has_its_own_warnings(pool, tmp_path, monkeypatch, caplog):
+def test_each_function_of_a_module_has_its_own_gaps(pool, tmp_path, monkeypatch, caplog):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setenv("LAB_SCALE", "10")
     source = "import os\ndef plain(): return 1\ndef scaled(): return os.environ.get('LAB_SCALE')"
     (tmp_path / "two_functions.py").write_text(source)
     module = importlib.import_module("two_functions")
     assert result(pool.submit(module.plain)) == 1
-    assert result(pool.submit(module.scaled)) is None
-    assert caplog.text.count("LAB_SCALE") == 1
+    with pytest.raises(GapError, match="LAB_SCALE"):
+        result(pool.submit(module.scaled))
     assert caplog.text.count("Sending code") == 1
 
 
@@ -163,6 +166,7 @@ def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
         import functools, os
         import settings, swarm
         OPTIONS, WORDS, HERE, MODEL = {"scale": 1}, {"a", "b"}, os.path.dirname(__file__), None
+        SEEN = []
 
         def load():
             global MODEL
@@ -175,10 +179,19 @@ def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
         def f(number):
             return number * get_scale() * MODEL, settings.LOWER, len(WORDS), bool(HERE)
 
+        def remember():
+            SEEN.append(1)
+
+        def has_seen():
+            return bool(SEEN)
+
         def main():
             OPTIONS["scale"] = 10
             settings.LOWER = True
-            with swarm.Pool(initializer=load) as pool:
+            with swarm.Pool(1, initializer=load) as pool:
+                print(*{str(future.exception()) for future in [pool.submit(f, 2) for _ in range(3)]})
+                print([pool.submit(one).exception() for one in (remember, has_seen)])
+            with swarm.Pool(initializer=load, accept_gaps=True) as pool:
                 print(set(pool.map(f, [2] * 5)))
 
         if __name__ == "__main__":
@@ -186,9 +199,14 @@ def test_globals_that_the_program_has_changed_are_reported(lab, tmp_path):
     """
     write_files(tmp_path, {"job.py": textwrap.dedent(job), "settings.py": "LOWER = False"})
     done = lab.run_program(tmp_path / "job.py")
-    assert done.stdout == "{(10, False, 2, True)}\n", done.stderr
-    assert done.stderr.count("Results may differ") == 1
-    assert "globals:\n  settings.LOWER\n  job.OPTIONS\nWorkers" in done.stderr
+    assert done.stdout.splitlines() == [
+        "Pass the values of these globals as arguments.",
+        "Workers import your modules again, so job.f() would see other values of:",
+        "  settings.LOWER",
+        "  job.OPTIONS",
+        "[None, None]",
+        "{(10, False, 2, True)}",
+    ], done.stderr
 
 
 def test_processes_have_distinct_ids_that_the_system_knows(lab, tmp_path):
@@ -227,11 +245,10 @@ def test_an_uploaded_program_stays_executable(lab, tmp_path):
     assert done.stdout == "(['hello', 'hello', 'hello'], False)\n", done.stderr
 
 
-def test_errors_of_code_that_expects_its_own_machine_have_a_remedy(pool, functions, capsys):
-    assert "swarm.File" in failure(pool.submit(functions.write, "out.txt")).__notes__[0]
-    temporary = Path(result(pool.submit(functions.get_variable, "TMPDIR")), "out.txt")
-    assert result(pool.submit(functions.write, temporary)) == temporary
-    assert "stays on the worker" in capsys.readouterr().err
+def test_errors_of_code_that_expects_its_own_machine_have_a_remedy(pool, functions):
+    with pytest.raises(GapError, match="could not change files") as caught:
+        result(pool.submit(functions.write, "out.txt"))
+    assert caught.value.__cause__.errno == errno.EROFS
 
 
 def test_a_locks_default_groups_are_installed(lab):
@@ -249,6 +266,7 @@ def test_a_process_with_many_leftover_threads_is_replaced(pool, functions):
     assert result(pool.submit(functions.count)) == 1
 
 
+@accepts_gaps
 def test_sent_code_sees_nothing_of_the_owner(lab, pool, functions):
     for path in (lab.worker.data / ETH_FILE, lab.home / "diary.txt"):
         assert path.exists()
@@ -262,6 +280,7 @@ def test_sent_code_sees_nothing_of_the_owner(lab, pool, functions):
         assert isinstance(failure(pool.submit(functions.connect, server.getsockname()[1])), ConnectionRefusedError)
 
 
+@accepts_gaps
 def test_sent_code_changes_only_its_scratch_directory(lab, pool, functions):
     environment = result(pool.submit(functions.describe))["prefix"]
     model = str(lab.granted / "model.txt")
@@ -271,12 +290,13 @@ def test_sent_code_changes_only_its_scratch_directory(lab, pool, functions):
     result(pool.submit(functions.write, "/tmp/new"))
 
 
+@accepts_gaps
 def test_requesters_share_no_child_or_input(lab, pool, functions, tmp_path):
     write_files(tmp_path, {"private.txt": "only for alice"})
     assert result(pool.submit(functions.read, pool.put(tmp_path / "private.txt"))) == "only for alice"
     assert [result(pool.submit(functions.count)) for _ in range(2)] == [1, 2]
     result(pool.submit(functions.write, "/tmp/left"))
-    with swarm.Pool(client=lab.connect("bob")) as other:
+    with swarm.Pool(client=lab.connect("bob"), accept_gaps=True) as other:
         assert result(other.submit(functions.count)) == 1
         assert result(other.submit(functions.find, "only for " + "alice")) == []
         assert isinstance(failure(other.submit(functions.read, "/tmp/left")), FileNotFoundError)
@@ -459,7 +479,7 @@ def test_worker_refuses_to_start_without_a_sandbox(lab, tmp_path):
     assert "--sandbox off" in refused.stderr
 
 
-def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tmp_path):
+def test_differences_on_a_worker_with_tasks_are_gaps_and_never_mixed(lab, tmp_path):
     job = """
         import os, sys, tempfile
         from pathlib import Path
@@ -481,6 +501,8 @@ def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tm
 
         if __name__ == "__main__":
             with swarm.Pool(labels=["own"]) as pool:
+                print(repr(pool.submit(gross, 1).exception()), file=sys.stderr)
+            with swarm.Pool(labels=["own"], accept_gaps=True) as pool:
                 pool.submit(needs_sending)  # no such worker accepts code, which must not delay the other calls
                 for net in map(int, sys.argv[1:]):
                     try:
@@ -499,7 +521,8 @@ def test_differences_on_a_worker_with_tasks_are_reported_and_never_mixed(lab, tm
 
     done = lab.run_program(tmp_path / "caller" / "job.py", "1", "2", "0", "3")
     assert done.stdout.split() == ["2", "4", "TaskError", "TimeoutError"], done.stderr
-    assert done.stderr.count("  another version of the module rates\n  tinymath 1.0 instead of 2.0\nUpdate") == 1
+    assert "GapError('Update the worker, and restart it." in done.stderr
+    assert r"another version of the module rates\n  tinymath 1.0 instead of 2.0" in done.stderr
     (withdrawn,) = worker.process.events("function_withdrawn")
     assert withdrawn["reason"] == "rates has changed since the worker started"
 

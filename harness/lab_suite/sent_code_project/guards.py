@@ -55,7 +55,7 @@ def check_limits(pool):
 
 
 if __name__ == "__main__":
-    pool = swarm.Pool(labels=["carol"])
+    pool = swarm.Pool(labels=["carol"], accept_gaps=True)
     try:
         with tempfile.TemporaryDirectory() as directory:
             check_inputs_and_results(pool, Path(directory))

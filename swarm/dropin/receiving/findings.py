@@ -195,7 +195,7 @@ def _find_difference(kind: str, name: str, project: Project, *, is_in_place: boo
         if kind == Kind.PATTERN and name.endswith("/*") and "/" not in difference.name:
             return reasons.LISTED_DIRECTORY.about(escape_line(difference.name))
         # The variables of a dotenv file are sent or withheld one by one.
-        if not (difference.kind is Kind.PATH and is_dotenv(Path(difference.name))):
+        if not difference.is_dotenv:
             gap = reasons.describe_difference(*difference, is_in_place=is_in_place)
             return gap if project.layout is None else add_fetched_paths(gap, project.layout)
     return None

@@ -8,10 +8,11 @@ import pytest
 from swarm.client import Result
 from swarm.content.call_reports import decode_report
 from swarm.content.cid import raw_cid
-from swarm.content.environment import MAX_OBSERVATIONS, OWN_PYTHON, Kind
+from swarm.content.environment import MAX_OBSERVATIONS, OWN_PYTHON, EnvironmentReport, Kind
 from swarm.content.manifest import ContentRef
 from swarm.model import Reason, Status
 from swarm.pool.bundles import Bundle
+from swarm.pool.gaps import build_difference_error
 from swarm.pool.notices import Notices
 from tests.swarm.code.projects import collect, install
 
@@ -56,17 +57,16 @@ def test_a_report_adds_only_lock_entries_of_installed_releases(project, index):
 
 
 @pytest.mark.slow
-def test_a_call_is_repeated_once_and_only_for_the_missing_package(project, index):
+def test_a_call_is_repeated_once_and_only_for_a_package_that_this_machine_has(project, index):
     install(project, "tinyfast", "1.0")
-    install(project, "tinymath", "1.0")
     job = Job(project)
-    assert not job.fail([("module", "tinymath")], "ZeroDivisionError")
-    assert job.fail([("module", "tinyfast")], "FeatureNotFound: install tinyfast")
-    assert not job.fail([("module", "tinyfast")], "FeatureNotFound: install tinyfast")
+    assert not job.fail([("module", "absent")])
+    assert job.fail([("module", "tinyfast")])
+    assert not job.fail([("module", "tinyfast")])
 
 
 @pytest.mark.slow
-def test_a_report_stays_text_and_its_warnings_are_bounded(project, caplog):
+def test_a_report_stays_text_and_its_error_is_bounded(project):
     job = Job(project)
     names = [
         "\x1b[2J\nDone.",
@@ -82,12 +82,13 @@ def test_a_report_stays_text_and_its_warnings_are_bounded(project, caplog):
         f"{project.parent}/**/**/**/x",
         "os.x",
     ]
-    job.fail([(kind, name) for kind in [*Kind, "unknown"] for name in names])
-    for number in range(1000):
-        job.fail([("written", f"/{number}/file")])
-    assert "\x1b" not in "".join(caplog.messages)
-    assert "\nDone." not in caplog.text
-    assert len(caplog.messages) < 30
+    observations = [(kind, name) for kind in [*Kind, "unknown"] for name in names]
+    observations += [("written", f"/{number}/file") for number in range(1000)]
+    gaps = job.bundle.list_gaps(EnvironmentReport(OWN_PYTHON, tuple(observations)), job.bundle.ref)
+    message = str(build_difference_error("job.f", gaps))
+    assert "\x1b" not in message
+    assert "\nDone." not in message
+    assert message.count("\n") < 200
 
 
 @pytest.mark.parametrize(

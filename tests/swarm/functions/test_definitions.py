@@ -62,12 +62,18 @@ def test_globals_that_the_main_guard_changes_are_found(tmp_path):
     script = tmp_path / "script.py"
     script.write_text(
         "SCALE = OFFSET = OTHER = x = 1\n"
+        "def prepare(): global SCALE; SCALE = 10\n"
         "def shift(x): return [x + OFFSET for _ in 'a']\n"
         "def scale(x): return shift(x) * SCALE * len(only_guarded)\n"
         "if __name__ == '__main__':\n"
         "    SCALE = OTHER = x = only_guarded = 10\n"
         "    OFFSET += 1\n"
+        "    def shift(x): return x\n"
     )
     namespace = {"__name__": "script"}
     exec(compile(script.read_text(), script, "exec"), namespace)  # noqa: S102
-    assert list_guarded_globals(namespace["scale"]) == ["OFFSET", "SCALE"]
+    assert list_guarded_globals(namespace["scale"]) == ["shift"]  # the others still have their first values
+    namespace.update(SCALE=10, OFFSET=2)
+    assert list_guarded_globals(namespace["scale"]) == ["OFFSET", "SCALE", "shift"]
+    assert list_guarded_globals(namespace["scale"], namespace["prepare"]) == ["OFFSET", "shift"]
+    assert list_guarded_globals(namespace["shift"]) == ["OFFSET", "shift"]

@@ -463,7 +463,7 @@ def test_stall_is_reported_even_while_results_arrive(client, caplog, reports_wai
     for _ in range(checks):
         assert not caplog.messages
         if has_results:
-            checker.check_result(completed(0), call.route)
+            checker.check_result(completed(0))
         checker.check([call])
     assert caplog.messages == ["the store is full; delete jobs"]
 

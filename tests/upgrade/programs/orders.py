@@ -6,7 +6,6 @@ import json
 import os
 import pickle
 import sys
-import tempfile
 import threading
 from concurrent.futures import as_completed
 from pathlib import Path
@@ -73,12 +72,6 @@ def chatter():
     print("printed: by a function", flush=True)
 
 
-@swarm.task
-def write_temporary():
-    with tempfile.NamedTemporaryFile(delete=False) as file:
-        return file.name
-
-
 @functools.cache
 def enter(directory):
     os.chdir(directory)
@@ -121,7 +114,6 @@ def show_errors(pool):
 
 def show_effects(pool):
     pool.submit(chatter).result()
-    print("temporary files:", [os.path.exists(pool.submit(write_temporary).result()) for _ in range(2)])
     Path("data").mkdir()
     print("directory:", [pool.submit(is_in, os.path.abspath("data")).result() for _ in range(2)])
 
