@@ -28,7 +28,9 @@ def run_alone(function, *args):
 
 def run(caller, source, *options, **variables):
     """Run a program on workers, and return the JSON that it prints."""
-    done = caller.run_swarm("--no-local", *options, "-c", PREAMBLE + textwrap.dedent(source), **variables)
+    done = caller.run_swarm(
+        "--no-local", "--accept-gaps", *options, "-c", PREAMBLE + textwrap.dedent(source), **variables
+    )
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)
 
@@ -36,7 +38,7 @@ def run(caller, source, *options, **variables):
 def test_a_new_pool_sees_nothing_of_an_earlier_one_in_the_same_sandbox(caller, lab):
     for program in PROGRAMS.glob("*.py"):
         shutil.copy(program, caller.directory)
-    done = caller.run_swarm("--no-local", "successive.py")
+    done = caller.run_swarm("--no-local", "--accept-gaps", "successive.py")
     pools = list(map(json.loads, done.stdout.splitlines()))
     assert len({found.pop("sandbox") for found in pools}) == 1, done.stderr
     fresh = {"library": False, "directory": "caller", "threads": [], "sleeps": 0, "files": [], "signals": []}
@@ -70,7 +72,7 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
     """
     # Bob is last, because a sandbox waits only a few seconds for its next pool, and his may take longer to start.
     keys = [lab.keys[name] for name in ("alice", "alice", "bob")]
-    process = caller.start(SWARM, "python", "--no-local", "-c", PREAMBLE + textwrap.dedent(source))
+    process = caller.start(SWARM, "python", "--no-local", "--accept-gaps", "-c", PREAMBLE + textwrap.dedent(source))
     output, errors = process.communicate(" ".join(keys))
     alice, alice_again, bob = json.loads(output or pytest.fail(errors))
     assert alice == alice_again != bob
