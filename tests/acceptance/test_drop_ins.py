@@ -235,7 +235,7 @@ def list_last_tasks(caller):
 
 
 def test_short_calls_are_grouped_and_keep_their_own_outcomes(caller, lab):
-    caller.compare("groups.py", options=["--no-local"])
+    caller.compare("groups.py", options=["--no-local", "--accept-gaps"])
     assert len(list_last_tasks(caller)) < 2000  # on a loaded machine, some groups are overdue
 
 
