@@ -64,18 +64,6 @@ class Action(enum.IntEnum):
     SEEN = 6
 
 
-class Basis(enum.IntEnum):
-    """What a call knew about a file that it has deleted or replaced. See ``swarm.functions.evidence``."""
-
-    KNOWN = 0
-    #: It has not read the file, and its arguments do not name it.
-    UNREAD = 1
-    #: It seems to have chosen the file by a status that differs on its worker.
-    GUESSED = 2
-    #: It may have, but build tools and programs that sort files make the same system calls.
-    DOUBTFUL = 3
-
-
 class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The header of a file or a change. The fields after ``modified_ns`` are for a call's changes."""
 
@@ -87,7 +75,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     modified_ns: _Number = 0
     #: The number of the call in its task, from 1. An initializer's changes return with the first task, under 0.
     call: _Number = 0
-    #: The digest of the file that the call saw, if it saw one. For an append, it covers only the end.
+    #: The digest of the file that the call saw, if it saw one.
     old_digest: bytes | None = None
     old_size_bytes: _Number = 0
     #: The new content may depend on the old, so an equal change by another call is a lost update.
@@ -97,7 +85,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     is_certain: bool = False
     #: Whether the call has left outputs on the worker. None if it only adds, and in stored results of 0.4.0.
     has_unshared: bool | None = None
-    basis: Basis = Basis.KNOWN
+    #: The change breaks the rule of ``swarm.functions.view``. Stored results up to 0.7.0 have a number.
+    is_forbidden: bool | int = False
     #: The mode is not just the default for a new file, which the caller's umask and ACLs decide.
     is_mode_chosen: bool = False
     #: The number of later modification times among the call's changes.
@@ -106,6 +95,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc
     @property
     def path(self) -> str:
         return os.fsdecode(self.raw_path)
+
+    @property
+    def is_appended(self) -> bool:
+        """Whether the call has only appended to a whole file. Other calls may have done the same."""
+        return self.action is Action.FILE and self.was_read and self.is_certain
 
     @property
     def is_removal(self) -> bool:

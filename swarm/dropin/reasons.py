@@ -335,6 +335,7 @@ RETURNED_ARGUMENT: Final = Obstacle(
     "To let workers help, return a copy.",
     spoils_others=True,
 )
+LOST_OUTPUT: Final = Obstacle("files", "one of its outputs may not arrive", "Delete the file in the program.")
 LOST_FILES: Final = Obstacle("files", "its files did not arrive:\n\t{}")
 REFUSED_FILE: Final = Obstacle("files", "a worker may not change this file:\n  {}: {}", needs_trust=True)
 DIFFERENT_RESULT: Final = Obstacle(
@@ -342,12 +343,6 @@ DIFFERENT_RESULT: Final = Obstacle(
     "it gives different results on workers:\n  {} is\n    here:        {}\n    on a worker: {}",
     "If calls list a directory, sort the names, because each disk has its own order. Otherwise, look for a program, "
     "a system file or a variable that differs. To send a variable, use --env NAME.",
-    spoils_others=True,
-)
-REPEATED_HEADER: Final = Obstacle(
-    "conflict",
-    "several calls found a file empty, and each wrote its header:\n  {}",
-    "Write the header before you submit the calls.",
     spoils_others=True,
 )
 REPEATED_CHANGE: Final = Obstacle(
@@ -364,16 +359,12 @@ FILE_IN_USE: Final = Obstacle(
     "it uses a file that a process here has locked, or has open for writing:\n  {}",
     "Close that file before submitting the call. If it is only read, open it read-only everywhere.",
 )
-UNREAD_FILE: Final = Obstacle(
-    "unread",
-    "it deletes or replaces a file that it has not read, and that its arguments do not name:\n  {}",
-    "Pass that path as an argument, or delete the file in the program.",
+UNNAMED_FILE: Final = Obstacle(
+    "unnamed",
+    "it changes an existing file that its arguments do not name:\n  {}",
+    "Pass that path as an argument, or change the file in the program. Only logging may append to a shared file.",
 )
-GUESSED_FILE: Final = Obstacle(
-    UNREAD_FILE.kind,
-    "it seems to choose a file to delete or replace by times or owners that differ on workers:\n  {}",
-    "Choose the file in the program.",
-)
+LOST_ACCESS: Final = Obstacle("files", "it replaces a file whose group or ACL cannot be kept:\n  {}")
 LINKED_FILE: Final = Obstacle("files", "it uses a file with several hard links, which are copies on workers:\n  {}")
 WIDENED_MODE: Final = Obstacle(
     "files", "it gives others access to a file, which its worker may not do:\n  {}", "Set the mode in the program."
@@ -385,7 +376,6 @@ CHANGED_FILE: Final = Obstacle(
     "conflict",
     "another call or the program has also changed its file:\n  {}",
     "Let each call write its own file.",
-    is_conflict=True,
     spoils_others=True,
 )
 UPDATED_FILE: Final = Obstacle(

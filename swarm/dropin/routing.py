@@ -87,9 +87,9 @@ class Router:
         NOTICES.add(f"Results of {subject} are used, although {gap.details}", key=f"{subject} {gap.headline}")
         return None
 
-    def fail(self, subject: str, gap: Obstacle) -> GapError:
+    def fail(self, subject: str, gap: Obstacle, *, may_accept: bool = True) -> GapError:
         """Return the error for a gap, and stop paying for a function that keeps having it."""
-        error = _build_error(subject, gap)
+        error = _build_error(subject, gap, _ACCEPT_HINT if may_accept else LOCAL_HINT)
         with self._lock:
             self._strikes[subject, gap.kind] += 1
             strikes = self._strikes[subject, gap.kind]
@@ -148,11 +148,11 @@ class Router:
             NOTICES.add(f"All further calls of {function}() run on this machine.")
 
 
-def _build_error(subject: str, gap: Obstacle) -> GapError:
+def _build_error(subject: str, gap: Obstacle, alternative: str) -> GapError:
     """Name the option that removes a gap first. A permanent swarm does not let its users grant the network."""
     has_option = gap.options and gap.kind != reasons.NETWORK.kind
     verdict = f"needs {shell.join(gap.options)}" if has_option else "cannot use workers"
-    hints = [gap.remedy] if _ACCEPT_OPTION in gap.remedy else [gap.remedy, _ACCEPT_HINT]
+    hints = [gap.remedy] if _ACCEPT_OPTION in gap.remedy else [gap.remedy, alternative]
     return GapError(f"{subject} {verdict}, because {gap.clause}", hint="\n".join(hints).strip())
 
 

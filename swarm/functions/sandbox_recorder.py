@@ -157,16 +157,19 @@ class SandboxRecorder(FileRecorder):
         super().note_supervised(operations, programs, timed)
         if programs:  # they may have used the times of their files
             self.commands |= Commands.ANY
-        # Libraries examine or remove an old file before they create it anew. That does not update it.
-        examined = set()
+        read = set()
+        # Libraries such as HDF5 and GDAL open or remove an old file before they create it anew.
+        cleared = set()
         for operation, path in operations:
             directory, _, name = path.rpartition("/")
             if operation is Operation.TEST and programs:
                 self._add_access(Access.TEST, directory, [name])
-            elif operation in (Operation.WRITE, Operation.REMOVE):
-                examined.add(path)
-            elif operation is Operation.REPLACE and path in examined:
+            elif operation is Operation.REPLACE and (path in cleared or path not in read):
                 self._accesses[Access.READ][directory].discard(name)
+            elif operation in (Operation.REMOVE, Operation.WRITE) and not programs:
+                cleared.add(path)
+            elif Access.READ in _ACCESSES.get(operation, Access.UNKNOWN):
+                read.add(path)
 
     def get_access(self, path: str) -> Access:
         directory, _, name = path.rpartition("/")

@@ -8,12 +8,10 @@ import gc
 import importlib.metadata
 import inspect
 import linecache
-import multiprocessing
 import os
 import posix
 import stat
 import tempfile
-import threading
 from collections.abc import Callable, Collection, Iterator
 from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
@@ -24,17 +22,16 @@ from msgspec.structs import replace
 
 from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, Clearance, EnvironmentReport, Kind, Supervision
 from swarm.content.file_uses import MEMBERS
-from swarm.functions.evidence import Evidence
 from swarm.functions.fetching.view import FetchingView
 from swarm.functions.file_events import UNOBSERVED, Operation
 from swarm.functions.file_recorder import FileRecorder
 from swarm.functions.in_place import InPlace, refuse_import
 from swarm.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.functions.supervisor.client import Supervisor
-from swarm.functions.supervisor.jobs import list_unfinished
 from swarm.functions.supervisor.memory import Role
 from swarm.functions.supervisor.server import CallRecord
 from swarm.functions.supervisor.surroundings import Surroundings
+from swarm.functions.threads import list_unjoined, wait_for_unjoined
 from swarm.functions.view import View
 from swarm.functions.wrappers import Announcer, Wrapper, get_package, hide_frame, is_library, iter_frames
 
@@ -164,15 +161,15 @@ class SupervisedObserver(Reporter):
     def watch_call(self, recorder: FileRecorder | None) -> Iterator[None]:
         self._share_temporary()
         self._supervisor.begin_call()
-        earlier = _list_unjoined() if self._view is not None and self._view.is_in_call else None
+        earlier = list_unjoined() if self._view is not None and self._view.is_in_call else None
         try:
             with self.watch_loading():
                 yield
         finally:
+            if earlier is not None and not wait_for_unjoined(earlier):
+                self._note_unjoined()
             if earlier is not None and self._supervisor.state.has_forked:
                 self._supervisor.end_jobs()
-                if _list_unjoined() - earlier:
-                    self._note_unjoined()
             self._deliver(recorder)
 
     def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
@@ -197,7 +194,7 @@ class SupervisedObserver(Reporter):
     def _note_unjoined(self) -> None:
         cause = "it did not join a thread or a process that it started"
         self._add(Kind.UNOBSERVED, cause)
-        if self._view is not None and any(map(self._surroundings.is_shared, list_unfinished(os.getpid()))):
+        if self._view is not None and self._view.layout.shared:
             self._view.fault = cause
 
     def _watch_functions(self) -> list[Wrapper]:
@@ -364,15 +361,14 @@ class SupervisedObserver(Reporter):
         statuses = record.statuses
         misread = statuses.misread | _take_paths(self._misread, operations)
         with_owner = sorted(filter(view.has_original, _take_paths(self._with_owner, operations)))
-        examined = statuses.examined | _take_paths(self._examined, operations)
+        view.examined = statuses.examined | _take_paths(self._examined, operations)
         if misread:
             created = {path for operation, path in operations if operation in _CREATING}
             misread = {
                 one for one in misread if view.has_original(one) or (one not in created and os.path.lexists(one))
             }
-        view.evidence = Evidence(operations, misread, examined, statuses.opened, with_owner)
+        view.misread = misread
         view.with_mode = statuses.with_mode
-        view.locked = statuses.locked
         directories = statuses.archived | _take_paths(self._used_directories, operations)
         directories.update(path for operation, path in operations if operation is Operation.SET_STATUS)
         if self._is_in_call():
@@ -395,13 +391,6 @@ class SupervisedObserver(Reporter):
             if (Kind.COPIED, name) not in self._first_calls:
                 self._seen.discard((Kind.COPIED, name))  # it concerns each task that does so
             self._add(Kind.COPIED, name)
-
-
-def _list_unjoined() -> set[object]:
-    """Return the threads and processes for which a standard pool's process would wait, apart from nested pools'."""
-    threads = (one for one in threading.enumerate() if type(one) is threading.Thread and one.name.startswith("Thread-"))
-    processes = (one for one in multiprocessing.active_children() if type(one) is multiprocessing.Process)
-    return {one for one in threads if not one.daemon} | {one for one in processes if not one.daemon}
 
 
 def _iter_managed_temporary() -> Iterator[str]:

@@ -2,6 +2,9 @@
 
 Each call is a transaction. It starts from the caller's files as they were at its submission, and afterwards its changes
 are recorded and undone. An attempt whose result is lost therefore leaves nothing that another call could see.
+
+A copy is neither current nor locked, and has other times than its original. A call may therefore only create files,
+overwrite those that it has not examined, change those that its arguments name, and append to the files of ``logging``.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import contextlib
 import errno
 import fcntl
 import io
+import logging
 import os
 import pickle
 import posix  # the observer has wrapped the functions of os
@@ -29,24 +33,22 @@ from swarm.content.file_archive import (
     MAX_CHANGES,
     TAIL_BYTES,
     Action,
-    Basis,
     Entry,
     Stored,
     digest_pieces,
     digest_tail,
     find_entry,
     read_archive,
-    read_file,
     write_file,
 )
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, Layout, find_root
 from swarm.errors import ConfigurationError
-from swarm.functions.evidence import Evidence
 from swarm.functions.file_events import UNOBSERVED, decode_flags
 from swarm.functions.inputs import Arguments
 from swarm.functions.sandbox_recorder import Access, SandboxRecorder
 from swarm.functions.stray_paths import StrayPaths
 from swarm.functions.unshared import UnsharedFiles
+from swarm.functions.wrappers import watch_method
 from swarm.process.retention import delete_tree
 
 #: The upper layer is listed after every call, so a process is replaced once that has so many entries.
@@ -70,9 +72,9 @@ class View:
     Attributes:
         recorder: Records what calls do with the shared files.
         findings: What the outputs have that does not reach the caller, or means nothing there.
-        evidence: What the supervisor has seen of the last call.
-        with_mode: The paths whose modes that has set.
-        locked: Those that it has locked exclusively.
+        misread: The paths of which the last call has used a part of the status that differs from the caller's.
+        examined: Those of which it may have, because a command or a library has asked for that.
+        with_mode: Those whose modes it has set.
         fault: The host's own trouble, after which the process runs no further call. See ``swarm.functions.supervisor``.
         is_in_call: The changes of a call are being recorded, and not those of an initializer.
         is_importing: The program's modules are being imported.
@@ -88,9 +90,9 @@ class View:
         self.prefix: Final = prefix
         self._layers: Final = [os.path.realpath(prefix + layer) for layer in self._lower_layers]
         self.findings: Final[set[tuple[Kind, str]]] = set()
-        self.evidence: Evidence | None = None
+        self.misread: Collection[str] = ()
+        self.examined: Collection[str] = ()
         self.with_mode: Collection[str] = ()
-        self.locked: Collection[str] = ()
         self.fault: str | None = None
         self.is_in_call = False
         self._callers_umask: int | None = None
@@ -115,6 +117,8 @@ class View:
         self._unshared: Final = UnsharedFiles(self.layout, self._upper, prefix)
         self.stray: Final = StrayPaths(layout.shared, prefix)
         self._reported_count = 0
+        self._logs: Final[set[str]] = set()
+        watch_method(logging.FileHandler, "_open", self._note_log)
 
     @property
     def is_crowded(self) -> bool:
@@ -240,6 +244,9 @@ class View:
         original = self._find_original(self.layout.resolve(os.fsdecode(file)))
         return original is not None and original.entry.action is Action.DIRECTORY
 
+    def _note_log(self, handler: logging.FileHandler) -> None:
+        self._logs.add(self.layout.resolve(handler.baseFilename))
+
     def _pause(self) -> contextlib.AbstractContextManager[None]:
         return self.recorder.pause()
 
@@ -277,28 +284,29 @@ class View:
         ages = {modified_ns: min(age, MAX_CHANGES) for age, modified_ns in enumerate(times)}
         # Otherwise, the caller would take the mode from a file that seems to have been moved.
         may_move = self.is_fetching and any(change.entry.is_removal for change in changes)
-        may_use_offsets = self._may_use_offsets(changes)
+        removed = {change.entry.path for change in changes if change.entry.action is Action.DELETE}
+        trees = named & removed
         annotated = []
         for change in changes:
-            entry = change.entry
-            basis = Basis.KNOWN if self.evidence is None else self.evidence.judge(entry, named)
             entry = replace(
-                entry, basis=basis, is_mode_chosen=may_move or self._is_mode_chosen(entry), age=ages[entry.modified_ns]
+                change.entry,
+                is_forbidden=not self._may_change(change.entry, named, trees),
+                is_mode_chosen=may_move or self._is_mode_chosen(change.entry),
+                age=ages[change.entry.modified_ns],
             )
-            if may_use_offsets and entry.action is Action.APPEND:
-                entry = replace(entry, was_read=True)
             annotated.append(change._replace(entry=entry))
         return annotated
 
-    def _may_use_offsets(self, changes: Sequence[Stored]) -> bool:
-        """Return whether a call has appended to several files under a lock, as to a store and its index.
-
-        Libraries such as HDF5 lock the files that they read or rewrite, which says nothing about others.
-        """
-        appended = {one.entry.path for one in changes if one.entry.action is Action.APPEND and one.entry.size_bytes}
-        return len(appended) > 1 and any(
-            path in appended or not os.path.isfile(path) or not os.path.getsize(path) for path in self.locked
-        )
+    def _may_change(self, entry: Entry, named: Collection[str], trees: Collection[str]) -> bool:
+        """Apply this module's rule, given the paths in a call's arguments, and those of them that it has removed."""
+        if entry.old_digest is None:
+            return True
+        if find_root(entry.path, self.misread):
+            return False
+        if entry.path in named or find_root(entry.path, trees):
+            return True
+        is_only_written = self.recorder.get_access(entry.path) & ~Access.TEST == Access.WRITE
+        return entry.action is Action.FILE and is_only_written and entry.path not in self.examined
 
     def _is_mode_chosen(self, entry: Entry) -> bool:
         umask = _DEFAULT_UMASK if self._callers_umask is None else self._callers_umask
@@ -324,7 +332,7 @@ class View:
         return bool((before ^ after) & 0o077)
 
     def _check_outputs(self, changes: Sequence[Stored]) -> Sequence[Stored]:
-        """Say in a call's changes whether it has left outputs here, because its removals must then not be applied."""
+        """Say in a call's changes whether it has left outputs here, because it must then remove nothing."""
         if not any(change.entry.is_removal or _is_replacement(change.entry) for change in changes):
             return changes
         returns_file = any(change.entry.action is Action.FILE and change.entry.size_bytes for change in changes)
@@ -424,7 +432,7 @@ class View:
             return
         self._check_status(new, old)
         if new.entry.action is Action.FILE:
-            yield from filter(None, [_describe_file(old, new, access)])
+            yield from filter(None, [_describe_file(old, new, access, is_log=path in self._logs)])
         elif new.entry.action is Action.DIRECTORY and (old is None or self._has_other_access(new, old)):
             mode = posix.lstat(path).st_mode & 0o777
             yield new._replace(entry=replace(new.entry, mode=mode, is_certain=old is not None))
@@ -481,34 +489,27 @@ def _is_replacement(entry: Entry) -> bool:
     return entry.action is Action.FILE and entry.old_digest is not None
 
 
-def _describe_file(old: Stored | None, new: Stored, access: Access) -> Stored | None:
-    path = new.entry.path
+def _describe_file(old: Stored | None, new: Stored, access: Access, *, is_log: bool) -> Stored | None:
     if old is not None and old.entry == new.entry and digest_pieces(old.read()) == digest_pieces(new.read()):
         return None
-    if not access & (Access.WRITE | Access.DATABASE) and (append := _describe_append(old, new, access)):
+    if is_log and access & ~(Access.READ | Access.TEST) == Access.APPEND and (append := _describe_append(old, new)):
         return append
     digest = None if old is None else digest_pieces(old.read())
     was_read = Access.DATABASE in access or (old is not None and Access.READ in access)
-    return Stored(replace(new.entry, old_digest=digest, was_read=was_read, is_certain=access == Access.WRITE), path)
+    if Access.APPEND in access and new.entry.size_bytes:  # the call has started at the end of its copy
+        was_read = True
+    is_certain = access in (Access.WRITE, Access.APPEND)
+    return new._replace(entry=replace(new.entry, old_digest=digest, was_read=was_read, is_certain=is_certain))
 
 
-def _describe_append(old: Stored | None, new: Stored, access: Access) -> Stored | None:
-    path = new.entry.path
+def _describe_append(old: Stored | None, new: Stored) -> Stored | None:
     old_bytes = 0 if old is None else old.entry.size_bytes
-    if new.entry.size_bytes < old_bytes:
+    added_bytes = new.entry.size_bytes - old_bytes
+    path = new.entry.path
+    if old is not None and (added_bytes < 0 or old.entry.mode != new.entry.mode or not _has_same_tail(old, path)):
         return None
-    if old is not None and old.entry.mode != new.entry.mode:  # the caller would only append
-        return None
-    entry = replace(
-        new.entry, action=Action.APPEND, size_bytes=new.entry.size_bytes - old_bytes, old_size_bytes=old_bytes
-    )
-    if Access.APPEND in access and (old is None or _has_same_tail(old, path)):
-        return Stored(replace(entry, is_certain=True), path, old_bytes)
-    if old is None or not old_bytes or not entry.size_bytes:  # any content would continue an empty file
-        return None
-    if digest_pieces(read_file(path, 0, old_bytes)) != digest_pieces(old.read()):
-        return None
-    return Stored(replace(entry, old_digest=digest_tail(path, old_bytes)), path, old_bytes)
+    entry = replace(new.entry, action=Action.APPEND, size_bytes=added_bytes, old_size_bytes=old_bytes, is_certain=True)
+    return Stored(entry, path, old_bytes)
 
 
 def _has_same_tail(old: Stored, path: str) -> bool:

@@ -23,17 +23,17 @@ def test_seeded_operations_on_paths_give_the_results_of_python(caller, host, tre
 
 
 STATEFUL = """
-import importlib, mmap, multiprocessing, os, pathlib, sqlite3, subprocess, tempfile
+import importlib, logging, mmap, multiprocessing, os, pathlib, sqlite3, subprocess, tempfile
 import edited
 
 def start():
     global log, weights, database
-    log = open("out/log", "a", buffering=1)
+    log = logging.FileHandler("out/log")
     weights = mmap.mmap(os.open("out/weights", os.O_RDONLY), 0, prot=mmap.PROT_READ)
     database = sqlite3.connect("out/table.db")
 
 def work(number, scratch):
-    log.write(f"{number}\\n")
+    log.emit(logging.makeLogRecord({"msg": number}))
     pathlib.Path(scratch, f"{number}.txt").write_text(pathlib.Path("../survey/name.txt").read_text())
     script = pathlib.Path(f"out/tool{number}.py")
     script.write_text("#!/bin/sh\\necho ran")
@@ -242,18 +242,18 @@ import multiprocessing, os
 
 def read(change):
     with open("out/model", "rb") as file:
-        start, links = file.read(3), os.fstat(file.fileno()).st_nlink
+        start, links = file.read(3), os.fstat(file.fileno())[3]  # using st_nlink would be a gap
     if change:
-        with open("out/model", "ab") as file:
+        with open(change, "ab") as file:
             file.write(b"more")
-    return start, links > 1, os.stat("out/model").st_nlink > 1
+    return start, links > 1, os.stat("out/model")[3] > 1
 
 os.mkdir("out")
 with open("out/model", "wb") as file:
     file.write(b"abc")
     file.truncate(100_000_000)
 with multiprocessing.Pool(maxtasksperchild=1) as pool:
-    print([pool.apply(read, [change]) for change in (False, True)], os.path.getsize("out/model"))
+    print([pool.apply(read, [change]) for change in (None, "out/model")], os.path.getsize("out/model"))
 """
 
 

@@ -108,7 +108,7 @@ def test_an_import_may_create_files_without_the_option(caller, lab):
     assert "--files" not in messages
 
 
-def test_a_shared_database_fails_the_later_call(caller, lab):
+def test_a_call_that_cannot_move_fails_to_change_a_shared_database(caller, lab):
     source = """
 def add(_):
     with sqlite3.connect("data/db") as database:
@@ -116,9 +116,28 @@ def add(_):
 sqlite3.connect("data/db").execute("CREATE TABLE counts AS SELECT 0 AS n").connection.close()
 pool.map(add, range(2))
 """
-    done = caller.run_swarm(*SHARED, "-c", POOL + source)
+    done = caller.run_swarm(*SHARED, "--no-local", "-c", POOL + source)
     assert done.returncode == 1
-    assert "changed data/db" in done.stderr
+    assert "its arguments do not name:\n  data/db" in done.stderr
+
+
+@pytest.mark.parametrize("path", ["data/records", "results/records"], ids=["existing", "new"])
+def test_appending_calls_get_the_offsets_of_the_real_file(caller, lab, path):
+    source = """
+def add(path):
+    with open(path, "ab") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        offset = file.seek(0, os.SEEK_END)
+        file.write(b"12345678")
+    return offset
+open("data/records", "w").close()
+os.mkdir("results")
+pool = multiprocessing.Pool(2)
+"""
+    done = caller.run_swarm(
+        *SHARED, "-c", f"import fcntl\n{POOL}{source}print(sorted(pool.map(add, [{path!r}] * 4, 1)))"
+    )
+    assert done.stdout == "[0, 8, 16, 24]\n", done.stderr
 
 
 def test_many_changes_become_a_new_snapshot(caller, lab):
@@ -164,97 +183,53 @@ def test_a_dry_run_lists_the_packages_for_linux(caller, lab, tmp_path):
     assert "which workers install:\n  linux 1.0\npylock.toml is for Python <3" in done.stdout, done.stderr
 
 
-def test_unusual_writes_arrive_or_are_named(caller, lab):
+def test_unusual_writes_arrive(caller, lab):
     source = """
+import logging
 def fail():
     file = open("data/unclosed", "w")
     file.write("rows")
     raise ValueError
-def log():
-    with open("data/log", "a") as file:
-        print(os.urandom(4).hex(), file=file)
-os.mkdir("results")
+def start():
+    logging.getLogger("calls").addHandler(logging.FileHandler("data/log"))
+def log(number):
+    logging.getLogger("calls").error(number)
 os.mkdir("data/.named")
-held = open("data/0/a/a")
-pool = multiprocessing.Pool(initializer=log)
+pool = multiprocessing.Pool(initializer=start)
 pool.apply_async(fail).wait()
-pool.starmap(log, [()] * 8, 1)
+pool.map(log, range(8), 1)
 pool.apply(os.rename, ["data/inbox", "data/.named/moved"])
-pool.apply(os.system, ["umask 077; date >data/private; date >results/lost; date >data/0/a/a"])
-pool.map(os.system, ["test -e data/equal || echo done >data/equal"] * 2)
+pool.apply(os.system, ["umask 077; date >data/private"])
 """
-    done = caller.run_swarm(
-        "--no-local", "--accept-gaps", "--files", "data", "--files", "data/.named", "-c", POOL + source
-    )
+    done = caller.run_swarm("--no-local", "--files", "data", "--files", "data/.named", "-c", POOL + source)
     files = read_files(caller.directory, "data", "results")
-    assert (done.returncode, files["data/unclosed"], files["data/.named/moved/deep/c"]) == (0, b"rows", b"mail")
+    assert done.returncode == 0, done.stderr
+    assert (files["data/unclosed"], files["data/.named/moved/deep/c"]) == (b"rows", b"mail")
+    assert sorted(map(int, files["data/log"].split())) == list(range(8))
     assert (caller.directory / "data/private").stat().st_mode & 0o777 == 0o600
-    for text in ("results/lost", "a process here has open:\n  data/0/a/a", "each other's:\n  data/equal"):
-        assert text in done.stderr
 
 
 def test_a_source_stays_if_its_output_does_not_arrive(caller, lab):
     commands = {
         "archived": "mkdir -p archive; gzip <$0 >archive/a.gz; rm $0",
-        "again": "gzip <$0 >archive/a.gz; rm $0",
         "trashed": "mkdir .trash; mv $0 .trash",
-        "home": "mkdir ~/.archive; gzip <$0 >~/.archive/a.gz; rm $0",
         "tmp": "gzip <$0 >/tmp/a.gz; : >$0",
         "temporary": "mv $0 $TMPDIR",
         "read": "mv $0 data/moved",
-        "scratch": "cp $0 $TMPDIR/copy; rm $0",
-        "step": "mv $0 $TMPDIR; gzip <$TMPDIR/step >results/step.gz",
         "hidden": "mkdir -p .cache/done; mv $0 .cache/done; date >results/status",
+        "scratch": "cp $0 $TMPDIR/copy; rm $0 $TMPDIR/copy",
         "cache": "for d in ~/.cache/numba ~/.config/matplotlib __pycache__; do mkdir -p $d; date >$d/x; done; rm $0",
-        "setting": "date >~/.wget-hsts; rm $0",
     }
     write_files(caller.directory / "results", {name: name for name in commands})
     source = f"""
-pool = multiprocessing.Pool(1)
-pool.apply(os.system, ["mkdir many; cd many; seq 2000 | xargs touch"])
-pool.map(subprocess.check_call, [["sh", "-c", text, "results/" + name] for name, text in {commands}.items()], 10)
-pool.apply(os.makedirs, ["results/private", 0o700])
-pool.apply(os.remove, ["data/a b.txt"])
+for name, text in {commands}.items():
+    with multiprocessing.Pool() as pool:
+        result = pool.apply_async(subprocess.check_call, [["sh", "-c", text, "results/" + name]])
+        result.wait()
+        print(name, end=" ") if result.successful() else None
 """
-    done = caller.run_swarm("--no-local", "--accept-gaps", "--read", "data", "--files", "results", "-c", POOL + source)
-    assert done.returncode == 0, done.stderr
+    options = ("--no-local", "--accept-gaps", "--read", "data", "--files", "results")
+    done = caller.run_swarm(*options, "-c", POOL + source)
     files = read_files(caller.directory, "data", "results")
     kept = {name for name in commands if files.get(f"results/{name}") == name.encode()}
-    assert commands.keys() - kept == {"scratch", "step", "cache", "setting"}, done.stderr
-    assert "data/a b.txt" in files
-    assert "data/moved" not in files
-    assert (caller.directory / "results/private").stat().st_mode & 0o777 == 0o700
-    listed = (caller.directory / done.stderr.partition("list is in:")[2].split()[0].removeprefix("~/")).read_text()
-    outputs = ["many/2000", "archive/a.gz", ".trash/trashed", ".archive/a.gz", "/tmp/a.gz", "data/moved"]
-    for name in (*outputs, *(f"results/{name}" for name in kept)):
-        assert f"  {name}" in listed
-    assert not [word for word in ("numba", "matplotlib", "__pycache__", "copy") if word in listed]
-
-
-def test_only_the_calls_own_outputs_decide_on_its_deletions(caller, lab):
-    """A new directory is renamed without a change to its files, and a quick call follows one with an output."""
-    source = """
-pool.apply(abs, [1])
-os.makedirs("results/batch")
-for name in ("batch/rows", "plain"):
-    print(name, file=open("results/" + name, "w"))
-steps = ["sleep 0.1; mkdir archive; mv results/batch archive", "date >log", "rm results/plain"]
-pool.map(os.system, steps, 3)
-"""
-    done = caller.run_swarm("--no-local", "--accept-gaps", "--files", "results", "-c", POOL + source)
-    files = read_files(caller.directory, "data", "results")
-    assert (files["results/batch/rows"], "results/plain" in files) == (b"batch/rows\n", False), done.stderr
-
-
-def test_what_the_program_deletes_after_a_missing_output_is_kept(caller, lab):
-    source = """
-import shutil
-os.remove("data/0/a/a")
-pool.apply(os.system, ["tar cf packed.tar data"])
-os.remove("data/größe.txt")
-shutil.rmtree("data/inbox")
-"""
-    messages = caller.run_swarm("--no-local", "--accept-gaps", "--read", "data", "-c", POOL + source).stderr
-    assert "had not arrived:\n  data/größe.txt\n  data/inbox/deep/c\n" in messages
-    kept = caller.directory / messages.split()[-1].removeprefix("~/")
-    assert Path(f"{kept}/replaced{caller.directory}/data/inbox/deep/c").read_text() == "mail"
+    assert commands.keys() - kept == set(done.stdout.split()) == {"scratch", "cache"}, done.stderr

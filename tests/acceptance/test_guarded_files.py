@@ -11,7 +11,8 @@ from harness.lab_hosts.caller import add_host, count_calls, create_caller
 pytestmark = [pytest.mark.slow, pytest.mark.superuser, pytest.mark.xdist_group("guarded_files")]
 
 IN_USE = "a process here has locked, or has open for writing"
-GUESSED = "by times or owners that differ on workers"
+UNNAMED = "an existing file that its arguments do not name"
+STATUS = "a directory's mode or times"
 #: The cause with which each call fails if it cannot move, and what the program then finds.
 FIXED = {
     "second_function": ("", []),
@@ -19,7 +20,8 @@ FIXED = {
     "open_log": (IN_USE, ["", "log:call\nlog:program"]),
     "held_lock": (IN_USE, ["lock"]),
     "free_lock": ("", True),
-    "harmless_removals": ("", "b.gz by-time c d f by-time/b\nb\nnew"),
+    "named_files": ("", "b.gz c d e\nb\nnew"),
+    "late_files": ("", ["pool", "timer"]),
     "mapped_file": ("", list("12345")),
     "private_directory": (
         "",
@@ -34,25 +36,30 @@ FIXED = {
     "remembered_directory": ("", ["a", "b", "c"]),
     "backup": ("", "copy/a copy/b in/b"),
     "old_files": ("", "./new.tmp"),
-    "equal_files": ("", "a c"),
     "unpacked_archive": ("", "data"),
     "archived_files": ("", "in/a"),
     "paired_server": ("", None),
     "socket_server": ("", None),
     "own_size_limit": ("", 512),
-    "locked_rows": ("", "3"),
-    "read_directories": (GUESSED, 5),
-    "read_files": (GUESSED, 5),
-    "older_slot": (GUESSED, 5),
-    "newest_file": (GUESSED, 5),
-    "newest_directory": (GUESSED, 5),
-    "newer_directory": (GUESSED, 5),
-    "unknown_program": (GUESSED, 5),
-    "recent_files": (GUESSED, 5),
-    "found_owner": (GUESSED, 2),
-    "compared_owner": (GUESSED, 2),
-    "refused_link": ("it deletes out/refused_link/v1, although", "old"),
-    "refused_input": ("it deletes out/refused_input/a, although", "a"),
+    "appended_record": (UNNAMED, "start"),
+    "doubtful_slot": (UNNAMED, "old\nold"),
+    "opened_files": (UNNAMED, "data"),
+    "hard_links": ("hard links, which are copies on workers", None),
+    "archive": (STATUS, None),
+    "tar_directory": (STATUS, None),
+    "zip_directory": (STATUS, None),
+    "read_directories": (UNNAMED, 5),
+    "read_files": (UNNAMED, 5),
+    "older_slot": (STATUS, 5),
+    "newest_file": (STATUS, 5),
+    "newest_directory": (STATUS, 5),
+    "newer_directory": (STATUS, 5),
+    "unknown_program": (UNNAMED, 5),
+    "recent_files": (STATUS, 5),
+    "found_owner": (STATUS, 2),
+    "compared_owner": (STATUS, 2),
+    "refused_link": ("a file that added hosts do not get", "old"),
+    "refused_input": ("a file that added hosts do not get", "a"),
     "unfinished_process": ("a process that was still writing", []),
     "unfinished_thread": ("did not join a thread", []),
     "full_disk": ("No space left on device", []),
@@ -61,24 +68,14 @@ FIXED = {
     "size_limit": ("(ulimit -f)", []),
     "unreadable_process": ("a system call could not be examined", ["a"]),
 }
-#: The warning for each call that is applied although it may differ.
-WARNED = {
-    "hard_links": "hard links, which are copies on workers",
-    "doubtful_slot": GUESSED,
-    "opened_files": GUESSED,
-    "flock_offsets": "changed before its result arrived",
-    "lockf_offsets": "changed before its result arrived",
-}
-#: These have gaps, which also concern the later calls of their process.
-ARCHIVES = ("archive", "tar_directory", "zip_directory")
 #: The cause for which the host's attempt is refused, and the output of every call.
 MOVABLE = {
     "database": (IN_USE, "1"),
     "mapped": (IN_USE, "a"),
     "locked": (IN_USE, "a"),
-    "unread": ("a file that it has not read", ""),
+    "unread": (UNNAMED, ""),
     "readers": ("", "a"),
-    "log": ("", ""),
+    "append": (UNNAMED, ""),
     "gzip": ("", "a"),
     "rerun": ("", ""),
 }
@@ -105,7 +102,7 @@ def run_cases(caller, *arguments):
 
 @pytest.fixture(scope="module")
 def fixed(caller):
-    cases, notices = run_cases(caller, "--no-local", "guarded.py", *WARNED, *FIXED, *ARCHIVES, "closed_directory")
+    cases, notices = run_cases(caller, "--no-local", "guarded.py", *FIXED)
     assert count_calls([notices])["box"] > len(FIXED), notices
     assert "ran here" not in notices
     return cases, notices
@@ -131,26 +128,15 @@ def test_a_call_that_cannot_move_is_right_or_fails_without_a_change(fixed, case)
         assert f"out/{case}" not in notices
 
 
-@pytest.mark.parametrize("case", WARNED)
-def test_a_possible_difference_does_not_go_unnoticed(fixed, case):
-    assert f"{WARNED[case]}: out/{case}/" in fixed[1]
-
-
-@pytest.mark.parametrize("case", ARCHIVES)
-def test_an_archive_with_the_times_of_the_hosts_directories_is_named(fixed, case):
-    assert f"a directory's mode or times: out/{case}/in" in fixed[1]
-
-
-def test_tar_sees_no_directory_change_while_it_is_fetched(fixed):
-    assert fixed[0]["archive"] == ["", "54"]
-
-
-def test_a_directory_that_a_call_has_closed_is_closed_here(fixed):
-    assert fixed[0]["closed_directory"] == ["", {"a": "700", "a/key": "664", "b": "750"}]
+def test_a_directory_that_a_call_has_closed_is_closed_here(caller):
+    cases, _ = run_cases(caller, "--no-local", "--accept-gaps", "guarded.py", "closed_directory")
+    assert cases["closed_directory"] == ["", {"a": "700", "a/key": "664", "b": "750"}]
 
 
 def test_the_copy_of_a_private_directory_stays_private_with_named_paths(caller):
-    cases, _ = run_cases(caller, "--no-local", "--files", "out/private_copies", "guarded.py", "private_copies")
+    cases, _ = run_cases(
+        caller, "--no-local", "--accept-gaps", "--files", "out/private_copies", "guarded.py", "private_copies"
+    )
     assert cases["private_copies"] == ["", ["700", "700", "700", "775"]]
 
 

@@ -23,7 +23,7 @@ SEEDS = list_seeds(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")), in_ci=2)
 #: A kill can fall between a call's append and its record. The resumed run then repeats the append, and says so.
 REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get duplicates")
 MAX_INTERRUPTED_CALLS = 8
-START = "import concurrent.futures, multiprocessing, os, pathlib, select, socket, sys, time\n"
+START = "import concurrent.futures, logging, multiprocessing, os, pathlib, select, socket, sys, time\n"
 #: The head of a loop that runs until the test closes the program's input.
 UNTIL_CLOSED = "while not select.select([sys.stdin], [], [], 0)[0]:"
 #: It maps until a worker has helped.
@@ -257,7 +257,7 @@ GROUP, HOST = os.getpgrp(), socket.gethostname
 def f(seen, number):
     time.sleep(0.1)
     print(f"{{number}} {{HOST()}}\\n", end="", flush=True)
-    print(number, HOST(), file=open("results/log", "a"))
+    logging.FileHandler("results/log").emit(logging.makeLogRecord(dict(msg="%s %s" % (number, HOST()))))
     path, new = pathlib.Path(f"results/{{number}}"), 0
     {statements}
 os.mkdir("results")
@@ -354,7 +354,7 @@ def unserved():
     {statements}
 def f(number):
     print("called", number, flush=True)
-    print(number, file=open("results/log", "a"))
+    logging.FileHandler("results/log").emit(logging.makeLogRecord(dict(msg=number)))
     value = unserved() if number == 2 else 0
     return value, socket.gethostname()
 os.makedirs("results", exist_ok=True)

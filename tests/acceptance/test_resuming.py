@@ -284,10 +284,9 @@ print(swarm.ProcessPoolExecutor(resume=True).submit(functools.partial(combine, "
 
 def test_an_input_that_the_program_has_overwritten_has_changed(caller, lab):
     source = """
-import multiprocessing, pathlib
+import logging, multiprocessing, pathlib
 def read(name):
-    with open("log", "a") as log:
-        print(pathlib.Path(name).read_text(), file=log)
+    logging.FileHandler("log").emit(logging.makeLogRecord(dict(msg=pathlib.Path(name).read_text())))
     return pathlib.Path(name).read_text()
 pool = multiprocessing.Pool()
 pool.apply(abs, [1])

@@ -1,8 +1,7 @@
 """The application of one call's changes to the caller's files.
 
 A change names the version that its call saw, so conflicts are found by comparing that with the disk. Everything is
-checked and staged before the first file changes. If one of the call's outputs does not arrive, it removes nothing,
-because that output may be where a file was moved.
+checked and staged before the first file changes.
 """
 
 from __future__ import annotations
@@ -22,13 +21,10 @@ from typing import Final, NamedTuple
 from swarm.content.file_archive import (
     MAX_CHANGES,
     Action,
-    Basis,
     Entry,
     Stored,
     digest_pieces,
-    digest_tail,
     find_entry,
-    read_file,
 )
 from swarm.content.layout import Layout, find_root
 from swarm.dropin.files.arguments import NAMED_PATHS
@@ -44,7 +40,6 @@ from swarm.dropin.files.returned_paths import (
 )
 from swarm.dropin.files.writing import (
     STAGING_PREFIX,
-    Conflict,
     Transaction,
     delete_directory,
     digest_file,
@@ -58,18 +53,17 @@ from swarm.process.holders import Holders
 
 _WITH_CONTENT: Final = (Action.FILE, Action.APPEND)
 _START_BYTES: Final = 4096
+_DISPOSABLE: Final = (".DS_Store", "__pycache__")
 
 
 class Doubt(enum.Enum):
     """A sign that changes which can be applied would not give the files of a standard pool."""
 
-    HEADER = enum.auto()
+    FORBIDDEN = enum.auto()
     REPETITION = enum.auto()
     OPEN_FILE = enum.auto()
     LINKED = enum.auto()
     WIDENED = enum.auto()
-    OFFSET = enum.auto()
-    CHOICE = enum.auto()
     ACCESS = enum.auto()
 
 
@@ -93,14 +87,12 @@ class Changes:
 
     Args:
         written: The versions that the program's calls have written. ``apply`` adds to it.
-        has_unshared: The call has left outputs on its worker.
         was_interrupted: Returns whether an earlier attempt ran in place, and may have left its files incomplete.
         arrived_ns: The monotonic time at which the changes arrived.
 
     Attributes:
         allowed: Those that will be applied.
         refused: The reason for each path that a worker may not change.
-        not_deleted: The files that stay, because an output does not arrive.
         replaced: The files whose replaced or deleted versions no call had written.
         digests: The digest of each file that ``apply`` has written as a whole.
         doubts: A path for each doubt. ``find_conflict`` finds all but ``ACCESS``.
@@ -116,13 +108,11 @@ class Changes:
         kept: KeptFiles,
         written: dict[str, Written],
         *,
-        has_unshared: bool = False,
         was_interrupted: Callable[[], bool] = lambda: False,
         arrived_ns: int = 0,
     ) -> None:
         self._was_interrupted: Final = was_interrupted
         self.refused: Final[dict[str, str]] = {}
-        self.not_deleted: Final[list[str]] = []
         self.replaced: Final[list[str]] = []
         self.digests: Final[dict[str, bytes]] = {}
         self.doubts: Final[dict[Doubt, str]] = {}
@@ -142,9 +132,6 @@ class Changes:
         for change in changes:
             if reason := self._check_allowed(change):
                 self.refused[change.entry.path] = reason
-        self._is_incomplete: Final = has_unshared or any(map(self._is_refused_output, changes))
-        if self._is_incomplete:
-            changes = self._withhold_removals()
         self.allowed: Final = [change for change in changes if change.entry.path not in self.refused]
         self._deleted: Final = {one.entry.path for one in self.allowed if one.entry.action is Action.DELETE}
 
@@ -154,9 +141,6 @@ class Changes:
             if self._is_refused_output(change) or (change.entry.is_removal and change.entry.path in self.refused):
                 return change.entry.path
         return None
-
-    def find_destroyed(self, basis: Basis) -> str | None:
-        return next((change.entry.path for change in self.allowed if change.entry.basis is basis), None)
 
     def find_updated(self) -> str | None:
         """Return a file that the call has both read and replaced, unless it is an added host's call's own input."""
@@ -175,12 +159,6 @@ class Changes:
             self._note_doubts(change)
         return None
 
-    def check(self) -> None:
-        """Raise ``Conflict`` if there is one, after setting all of the changes aside."""
-        if path := self.find_conflict():
-            set_aside(self._all, self._kept)
-            raise Conflict(path)
-
     def apply(
         self,
         needed: Sequence[Stored],
@@ -188,27 +166,21 @@ class Changes:
         *,
         on_staged: Callable[[], None] = lambda: None,
     ) -> None:
-        """Apply some of the allowed changes, and set the refused ones aside. An error of ``on_staged`` prevents that.
+        """Apply some of the allowed changes. An error of ``on_staged`` prevents that.
 
         Raises:
-            Conflict: A file has changed meanwhile. All of the changes are set aside.
+            Conflict: A file has changed meanwhile, so nothing is applied.
             OSError: Nothing has changed either.
         """
-        set_aside([change for change in self._all if change.entry.path in self.refused], self._kept)
         with contextlib.ExitStack() as cleanup:
             from_calls = {one.entry.path for one in needed if self._is_from_call(one.entry.path)}
             staged = [self._stage(one, cleanup) for one in needed if one.entry.action in _WITH_CONTENT]
             on_staged()
-            try:
-                with Transaction(self._kept.keep_replaced, on_appended) as transaction:
-                    directories = self._commit(staged, transaction)
-                    self._keep_displaced(staged, transaction)
-            except Conflict:
-                set_aside([change for change in self._all if change.entry.path not in self.refused], self._kept)
-                raise
+            with Transaction(self._kept.keep_replaced, on_appended) as transaction:
+                directories = self._commit(staged, transaction)
+                self._keep_displaced(staged, transaction)
         for path in sorted(directories, reverse=True):
-            if not delete_directory(path):
-                self.refused[path] = "it was deleted, but has files that the call did not see or may not delete"
+            delete_directory(path)
         files = [one.entry for one in needed if one.entry.action in _WITH_CONTENT]
         finish_attributes([*files, *self._new_directories], is_added=self._is_added)
         self._record_written(staged, from_calls)
@@ -261,16 +233,6 @@ class Changes:
             if entry.is_removal and entry.old_digest is not None:
                 files.setdefault(entry.old_digest, {})[os.path.basename(entry.path)] = entry.path
         return files
-
-    def _withhold_removals(self) -> list[Stored]:
-        """Return the other changes, and refuse those that need the place of something that now stays."""
-        staying = {one.entry.path for one in self._all if one.entry.is_removal and os.path.lexists(one.entry.path)}
-        self.not_deleted.extend(filter(os.path.isfile, staying - self.refused.keys()))
-        others = [change for change in self._all if not change.entry.is_removal]
-        for change in others:
-            if not staying.isdisjoint(_list_lineage(change.entry.path)):
-                self.refused.setdefault(change.entry.path, "a file or directory that was not deleted is in its way")
-        return others
 
     def _commit(self, files: Sequence[_Staged], transaction: Transaction) -> list[str]:
         """Make the changes, and return the directories that remain to be deleted.
@@ -330,11 +292,10 @@ class Changes:
             if digest == new_digests.get(path):
                 continue
             is_from_call = path in self._written and self._written[path].digest == digest
-            if is_from_call and not self._is_incomplete:
+            if is_from_call:
                 self._kept.keep_intermediate(path, hidden)
             else:
                 self._kept.keep_replaced(path, hidden)
-            if not is_from_call:
                 self.replaced.append(path)
 
     def _find_present(self, entry: Entry) -> Stored | None:
@@ -352,9 +313,9 @@ class Changes:
             parent = next(filter(os.path.lexists, _list_lineage(entry.path)), "/")
             return entry.old_digest is not None or not (os.path.isdir(parent) or parent in self._deleted)
         if present.entry.action is Action.DIRECTORY:
-            return entry.action in _WITH_CONTENT or entry.old_digest is not None
-        if entry.action is Action.APPEND:
-            return not entry.is_certain and not self._can_continue(change, present.entry.size_bytes)
+            return entry.action in _WITH_CONTENT or entry.old_digest is not None or self._has_unseen_members(entry)
+        if entry.action is Action.APPEND:  # only stored results up to 0.7.0 have uncertain ones
+            return not entry.is_certain and present.entry.size_bytes != entry.old_size_bytes
         digest = self._digest_present(entry.path)
         if digest == entry.old_digest:
             return False
@@ -372,20 +333,16 @@ class Changes:
         self._note_repetition(entry, is_harmless=entry.is_certain or os.path.basename(entry.path).startswith("."))
         return False
 
-    def _can_continue(self, change: Stored, size_bytes: int) -> bool:
-        """Check a change that only looks like an append."""
-        entry = change.entry
-        end = entry.old_size_bytes
-        if size_bytes >= end + entry.size_bytes:
-            following = digest_pieces(read_file(entry.path, end, entry.size_bytes))
-            self._note_repetition(entry, is_harmless=following != digest_pieces(change.read()))
-        return size_bytes >= end and digest_tail(entry.path, end) == entry.old_digest
+    def _has_unseen_members(self, entry: Entry) -> bool:
+        """Return whether a deleted directory has more than the call has deleted."""
+        names = os.listdir(entry.path) if entry.action is Action.DELETE else []
+        return any(f"{entry.path}/{name}" not in self._deleted for name in names if name not in _DISPOSABLE)
 
     def _note_doubts(self, change: Stored) -> None:
         entry = change.entry
         present = self._find_present(entry)
-        if entry.basis is Basis.DOUBTFUL:
-            self.doubts[Doubt.CHOICE] = entry.path
+        if entry.is_forbidden:
+            self.doubts[Doubt.FORBIDDEN] = entry.path
         if present is None or entry.action not in _WITH_CONTENT:
             return
         status = os.stat(entry.path)
@@ -396,17 +353,6 @@ class Changes:
                 self.doubts[Doubt.OPEN_FILE] = entry.path
             if entry.is_mode_chosen and not self._is_added and entry.mode & ~status.st_mode & 0o066:
                 self.doubts[Doubt.WIDENED] = entry.path
-        else:
-            self._note_append(change, present)
-
-    def _note_append(self, change: Stored, present: Stored) -> None:
-        entry = change.entry
-        if entry.was_read and entry.size_bytes and present.entry.size_bytes != entry.old_size_bytes:
-            self.doubts[Doubt.OFFSET] = entry.path
-        if not entry.old_size_bytes:
-            header, _, rows = next(change.read(), b"").partition(b"\n")
-            if header and rows and present.read_start(_START_BYTES).startswith(header + b"\n"):
-                self.doubts[Doubt.HEADER] = entry.path
 
     def _note_repetition(self, entry: Entry, *, is_harmless: bool) -> None:
         if not is_harmless:

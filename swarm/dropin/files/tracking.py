@@ -28,10 +28,7 @@ from swarm.process.platform import list_shared_mappings
 _MAX_PAUSE_S: Final = 0.1
 #: The files that were opened last may still be open, so they are checked for every call.
 _RECENT_FILES: Final = 4
-_DELETIONS: Final = frozenset({Operation.REMOVE, Operation.REMOVE_TREE})
 
-#: These get each shared file or directory that the program itself is about to delete. An exception prevents that.
-BEFORE_DELETION: Final[list[Callable[[str], None]]] = []
 #: It is held while shared files are read or changed. All of a program's pools share them.
 LOCK: Final = threading.RLock()
 _trackers: Final[list[weakref.ref[Tracker]]] = []
@@ -158,17 +155,6 @@ def _install_hook() -> None:
     sys.addaudithook(_audit)
 
 
-def _announce_deletion(file: str) -> None:
-    try:
-        directory, name = os.path.split(os.path.abspath(file))
-    except OSError:  # the deletion itself will fail
-        return
-    path = os.path.join(os.path.realpath(directory), name)
-    if any(find_root(path, tracker.layout.shared) for tracker in _list_trackers()):
-        for callback in BEFORE_DELETION:
-            callback(path)
-
-
 def _audit(event: str, args: tuple[Any, ...]) -> None:
     if event not in FILE_EVENTS:
         if event in COMMAND_EVENTS and not getattr(_thread, "is_applying", False):
@@ -179,8 +165,6 @@ def _audit(event: str, args: tuple[Any, ...]) -> None:
 
 
 def _note_operation(operation: Operation, file: str) -> None:
-    if operation in _DELETIONS:
-        _announce_deletion(file)
     if operation is Operation.LINK or (operation is Operation.MOVE and os.path.isdir(file)):
         _request_listings()
     elif operation not in READING and operation is not Operation.REMOVE_TREE:  # that ends with REMOVE_DIRECTORY

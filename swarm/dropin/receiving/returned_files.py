@@ -18,8 +18,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from swarm.api.results import Result
-from swarm.content.environment import TEMPORARY, Kind
-from swarm.content.file_archive import MAX_CHANGES, Action, Basis, Stored, read_archive
+from swarm.content.environment import Kind
+from swarm.content.file_archive import MAX_CHANGES, Action, Stored, read_archive
 from swarm.content.file_uses import Use
 from swarm.content.layout import Layout, find_root
 from swarm.content.manifest import Relayed
@@ -33,14 +33,13 @@ from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.offer import cover_changes
 from swarm.dropin.files.permissions import iter_private
 from swarm.dropin.files.returned_paths import NOT_OFFERED, READ_ONLY, is_misspelled
-from swarm.dropin.files.tracking import BEFORE_DELETION, attribute_writes
+from swarm.dropin.files.tracking import attribute_writes
 from swarm.dropin.files.versions import is_unchanged
 from swarm.dropin.files.writing import Conflict
 from swarm.dropin.hosts.client import HUBS
-from swarm.dropin.notices import LOCAL_HINT, NOTICES
 from swarm.dropin.pickles.parts import discard
 from swarm.dropin.reasons import NeedsThisMachine, Obstacle
-from swarm.dropin.receiving.file_summary import Section, Summary
+from swarm.dropin.receiving.file_summary import Summary
 from swarm.dropin.receiving.output import find_output
 from swarm.dropin.resuming.history import History
 from swarm.errors import MalformedInput, SwarmError
@@ -64,15 +63,12 @@ _REMEDIES: Final = {
     READ_ONLY: "To let calls change a path, name it with --files instead of --read.",
 }
 _DOUBTS: Final = {
-    Doubt.HEADER: reasons.REPEATED_HEADER,
+    Doubt.FORBIDDEN: reasons.UNNAMED_FILE,
     Doubt.REPETITION: reasons.REPEATED_CHANGE,
     Doubt.OPEN_FILE: reasons.REPLACED_OPEN_FILE,
     Doubt.LINKED: reasons.LINKED_FILE,
     Doubt.WIDENED: reasons.WIDENED_MODE,
-    Doubt.OFFSET: reasons.CHANGED_INPUT._replace(
-        remedy="Locks do not work between machines, so saved offsets may be wrong.\nLet each call write its own file."
-    ),
-    Doubt.CHOICE: reasons.GUESSED_FILE,
+    Doubt.ACCESS: reasons.LOST_ACCESS,
 }
 
 
@@ -83,20 +79,9 @@ class _Program:
         self.kept: Final = KeptFiles()
         self.summary: Final = Summary(self.kept)
         self.written: Final[dict[str, Written]] = {}
-        #: The lists of shared paths outside which workers have reported outputs. Stored results of 0.4.0 name only
-        #: the first ones, and not their calls, so any later one may have such an output too.
-        self.too_narrow: Final[set[tuple[str, ...]]] = set()
 
 
 _program = _Program()
-
-
-def get_summary() -> Summary:
-    return _program.summary
-
-
-class _Hazard(Exception):
-    """Some changes could destroy data. The arguments are the obstacle and those changes."""
 
 
 class Author(NamedTuple):
@@ -140,8 +125,8 @@ class Returned:
         """Check the changes of a call, without any effect."""
         if self._problem is not None:
             return reasons.LOST_FILES.about(escape_line(self._problem))
-        if self._unshared:
-            return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
+        if lost := self.find_lost_output():
+            return lost
         for stored in filter(None, map(self._changes.get, (0, index + 1))):
             with attribute_writes(None, ()), contextlib.suppress(SwarmError, OSError):  # applying them reports these
                 if obstacle := self._find_in_use(stored):
@@ -149,9 +134,15 @@ class Returned:
                 changes = Changes(
                     stored, self._cover(stored), _program.kept, _program.written, arrived_ns=self._arrived_ns
                 )
-                if obstacle := _find_obstacle(changes):
+                if obstacle := _find_obstacle(changes) or _find_update(changes):
                     return obstacle
         return None
+
+    def find_lost_output(self) -> Obstacle | None:
+        """Return the gap for an output outside the shared paths. Any of the task's calls may have written it."""
+        if not self._unshared:
+            return None
+        return reasons.describe_difference(Kind.WRITTEN, show_path(Path(self._unshared[0])))._replace(kind="files")
 
     def find_changed_input(self, index: int) -> Obstacle | None:
         """Check a call's fetched files. Other calls add to its listings under Python too."""
@@ -189,38 +180,35 @@ class Returned:
                         changes[position] = change._replace(entry=entry)
 
     def apply(self, index: int, function: str, author: Author, *, can_move: bool = False) -> None:
-        """Apply the changes of a call, after those of its process's initializer, or raise ``SwarmError``.
+        """Apply the changes of a call, after those of its process's initializer.
 
         Raises:
-            NeedsThisMachine: The call can move, and one of its files has come into use since ``find_obstacle``.
+            NeedsThisMachine: They must not be applied. Unless the call can move, they have been set aside.
+            SwarmError: They cannot be saved.
         """
         try:
             if self._problem is not None:
                 raise SwarmError(self._problem)
-            with attribute_writes(author.map_key, ()):
-                _program.summary.begin_call(author.map_key)
-                _program.summary.add(Section.UNSHARED, dict.fromkeys(self._unshared))
-                self._unshared.clear()
             for number in (0, index + 1):
-                if changes := self._changes.pop(number, None):
-                    self._apply(changes, author)
-        except _Hazard as exc:
-            hazard, stored = exc.args
-            if can_move:
-                raise NeedsThisMachine(hazard) from None
-            with attribute_writes(None, ()), contextlib.suppress(OSError):  # the call fails anyway
-                set_aside(stored, _program.kept)
-            message = f"the changes of {function}() were not applied, because {' '.join(hazard.cause.split())}"
-            raise SwarmError(message, hint=f"{hazard.remedy}\n{LOCAL_HINT}") from None
-        except Conflict as exc:
-            raise SwarmError(
-                f"{function}() changed {_show(exc.args[0])}, but that file has changed since the call's submission",
-                hint=f"none of its changes were applied; its files are in\n  {_program.summary.show_directory()}\n"
-                "If neither you nor the program has saved it meanwhile, another call has.\n"
-                f"Let each call write its own file, or only append to one.\n{LOCAL_HINT}",
-            ) from None
+                if stored := self._changes.pop(number, None):
+                    self._apply_or_set_aside(stored, author, can_move=can_move)
         except (SwarmError, OSError) as exc:
             raise SwarmError(f"the files of {function}() were not saved: {escape_line(str(exc))}") from None
+
+    def _apply_or_set_aside(self, stored: Sequence[Stored], author: Author, *, can_move: bool) -> None:
+        with attribute_writes(author.map_key, [change.entry.path for change in stored]):
+            try:
+                self._apply(stored, author)
+                return
+            except Conflict as exc:
+                obstacle = reasons.CHANGED_FILE.about(_show(exc.args[0]))
+            except NeedsThisMachine as exc:
+                obstacle = exc.obstacle
+            if not can_move:
+                with contextlib.suppress(OSError):  # the call fails anyway
+                    set_aside(stored, _program.kept)
+                    _program.summary.add_replaced(())
+        raise NeedsThisMachine(obstacle)
 
     def _download(self, client: Client, task: TaskId, changes: Relayed) -> None:
         if changes.problem:
@@ -254,38 +242,35 @@ class Returned:
         return cover_changes(self._layout, [change.entry.path for change in stored], is_repeated=is_repeated)
 
     def _apply(self, stored: Sequence[Stored], author: Author) -> None:
-        summary = _program.summary
-        with attribute_writes(author.map_key, [change.entry.path for change in stored]):
-            is_repeated = author.is_reused and author.history.has_applied(author.call)
-            if not is_repeated:
-                _refuse(self._find_in_use(stored, author.submitted_ns), stored)
-            has_unshared = self._has_unshared(stored)
-            changes = Changes(
-                stored,
-                self._cover(stored, is_repeated=is_repeated),
-                _program.kept,
-                _program.written,
-                has_unshared=has_unshared,
-                was_interrupted=self._was_interrupted,
-                arrived_ns=self._arrived_ns,
-            )
-            if not is_repeated:
-                _refuse(_find_guess(changes), stored)
-                changes.check()
-            with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
-                pending = [*needed, *(one for one in changes.allowed if one.entry.action is Action.DELETE)]
-                changes.apply(
-                    needed,
-                    functools.partial(author.history.confirm_append, author.call),
-                    on_staged=lambda: _refuse(self._find_in_use(pending), needed),
-                )
-            summary.add(Section.REFUSED, changes.refused)
-            for reason in _REMEDIES.keys() & changes.refused.values():
-                NOTICES.add(_REMEDIES[reason])
-            summary.add(Section.NOT_DELETED, dict.fromkeys(changes.not_deleted))
-            summary.add_replaced(changes.replaced)
-        for doubt, path in changes.doubts.items():
-            _warn(doubt, path)
+        is_repeated = author.is_reused and author.history.has_applied(author.call)
+        changes = Changes(
+            stored,
+            self._cover(stored, is_repeated=is_repeated),
+            _program.kept,
+            _program.written,
+            was_interrupted=self._was_interrupted,
+            arrived_ns=self._arrived_ns,
+        )
+        if not is_repeated:
+            _refuse(self._find_in_use(stored, author.submitted_ns) or _find_obstacle(changes))
+        _refuse(self._find_unsafe_removal(changes))
+
+        def check_staged() -> None:
+            pending = [*needed, *(one for one in changes.allowed if one.entry.action is Action.DELETE)]
+            _refuse(self._find_in_use(pending) or _find_doubt(changes))
+
+        with author.history.record_changes(author.call, changes.allowed, changes.digests) as needed:
+            changes.apply(needed, functools.partial(author.history.confirm_append, author.call), on_staged=check_staged)
+        _program.summary.add_replaced(changes.replaced)
+
+    def _find_unsafe_removal(self, changes: Changes) -> Obstacle | None:
+        """Check that a call with a lost output removes nothing, because that output may be where a file was moved."""
+        entries = [change.entry for change in changes.allowed]
+        removed = next((entry.path for entry in entries if entry.is_removal), None)
+        if removed is None or not (changes.find_refused() or any(entry.has_unshared for entry in entries)):
+            return None
+        gap = self.find_lost_output() or reasons.LOST_OUTPUT
+        return gap._replace(cause=f"it deletes {_show(removed)}, although {gap.cause}")
 
     def _find_in_use(self, stored: Sequence[Stored], submitted_ns: int = 0) -> Obstacle | None:
         entries = (change.entry for change in stored)
@@ -294,11 +279,6 @@ class Returned:
 
     def _was_interrupted(self) -> bool:
         return any(hub.was_interrupted(self._task) for hub in list(HUBS.values()))
-
-    def _has_unshared(self, stored: Sequence[Stored]) -> bool:
-        if (has_unshared := stored[0].entry.has_unshared) is not None:
-            return has_unshared
-        return self._layout.shared in _program.too_narrow
 
 
 def _find_obstacle(changes: Changes) -> Obstacle | None:
@@ -309,19 +289,19 @@ def _find_obstacle(changes: Changes) -> Obstacle | None:
         if is_misspelled(path):
             return reasons.describe_difference(Kind.SPELLING, show_path(path))
         return reasons.CHANGED_FILE.about(_show(path))
+    return _find_doubt(changes)
+
+
+def _find_doubt(changes: Changes) -> Obstacle | None:
     for doubt, obstacle in _DOUBTS.items():
         if doubt in changes.doubts:
             return obstacle.about(_show(changes.doubts[doubt]))
-    if path := changes.find_updated():  # a lock on that file would not have bound the worker
-        return reasons.UPDATED_FILE.about(_show(path))
-    if path := changes.find_destroyed(Basis.UNREAD):
-        return reasons.UNREAD_FILE.about(_show(path))
-    return _find_guess(changes)
+    return None
 
 
-def _find_guess(changes: Changes) -> Obstacle | None:
-    path = changes.find_destroyed(Basis.GUESSED)
-    return None if path is None else reasons.GUESSED_FILE.about(_show(path))
+def _find_update(changes: Changes) -> Obstacle | None:
+    path = changes.find_updated()  # a lock on that file would not have bound the worker
+    return None if path is None else reasons.UPDATED_FILE.about(_show(path))
 
 
 def _find_linked(versions: Iterable[tuple[str, Use, Node]]) -> str | None:
@@ -333,19 +313,9 @@ def _find_linked(versions: Iterable[tuple[str, Use, Node]]) -> str | None:
     return None
 
 
-def _refuse(hazard: Obstacle | None, stored: Sequence[Stored]) -> None:
-    if hazard is not None:
-        raise _Hazard(hazard, stored)
-
-
-def _warn(doubt: Doubt, path: str) -> None:
-    """Name a doubt about changes that have been applied, because their call could not run again."""
-    if doubt is Doubt.ACCESS:
-        warning = f"A call replaced {_show(path)}, whose group or ACL could not be kept.\nCheck who can read it."
-    else:
-        obstacle = _DOUBTS[doubt].about(_show(path))
-        warning = f"Results may differ: {obstacle.cause}\n{obstacle.remedy}"
-    NOTICES.add(warning, key=f"{doubt} {os.path.dirname(path)}")
+def _refuse(obstacle: Obstacle | None) -> None:
+    if obstacle is not None:
+        raise NeedsThisMachine(obstacle)
 
 
 def _show(path: str) -> str:
@@ -354,10 +324,6 @@ def _show(path: str) -> str:
 
 def receive_changes(client: Client, result: Result, layout: Layout, keys: Sequence[str] = ()) -> Returned | None:
     """Download the changes of a finished task, if it has any."""
-    if layout.shared and (observed := _list_observed(result)):  # a discarded result does not get here
-        with attribute_writes(None, ()):
-            _program.too_narrow.add(layout.shared)
-            _program.summary.add(Section.UNSHARED, dict.fromkeys(observed))
     try:
         output = find_output(result)
     except SwarmError:  # the call has failed without a report, and its error says so
@@ -372,29 +338,9 @@ def receive_changes(client: Client, result: Result, layout: Layout, keys: Sequen
     return returned
 
 
-def _list_observed(result: Result) -> list[str]:
-    """Return the unshared outputs that a task's report has."""
-    report = read_environment(result)
-    names = [name for kind, name in (report.observations if report else ()) if kind == Kind.WRITTEN]
-    return [os.path.expanduser(name) for name in names if not name.startswith(TEMPORARY) and "\0" not in name]
-
-
-def _keep_deleted(top: str) -> None:
-    """Keep what the program deletes once an output is missing. It may believe that its calls have archived that."""
-    if not _program.summary.has_missing_outputs:
-        return
-    with attribute_writes(None, ()):
-        files = [Path(top)] if os.path.isfile(top) else Path(top).rglob("*")
-        paths = [str(file) for file in files if file.is_file() and not file.is_symlink()]
-        for path in paths:
-            _program.kept.keep_replaced(path, path)
-        _program.summary.add(Section.RESCUED, dict.fromkeys(paths))
-
-
 def _summarize(pid: int) -> None:
     if pid == os.getpid():
         _program.summary.show()
 
 
-BEFORE_DELETION.append(_keep_deleted)
 atexit.register(_summarize, os.getpid())

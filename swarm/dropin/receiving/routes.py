@@ -200,6 +200,12 @@ class Outcomes:
     def _reject(self, gap: Obstacle | None) -> GapError | None:
         return None if self._route.gaps is None else self._route.gaps.router.reject(f"{self._route.name}()", gap)
 
+    def _fail(self, obstacle: Obstacle) -> GapError:
+        """Return the error for changes that no option lets a worker make."""
+        if self._route.gaps is None:
+            return GapError(f"{self._route.name}() cannot use workers, because {obstacle.details}")
+        return self._route.gaps.router.fail(f"{self._route.name}()", obstacle, may_accept=False)
+
     def _count_call(self, author: Author) -> None:
         POOLS.applied[self._route.name] += 1
         if not author.is_reused:
@@ -259,17 +265,19 @@ class Outcomes:
         if self._files is None:
             return None
         can_move = gaps is not None and gaps.can_repeat(self.result, index) and self.is_unchanged is not False
+        can_move &= not author.is_reused
         try:
             if not author.is_reused:  # an earlier call of its chunk may have written one of its inputs meanwhile
                 held = self._files.find_held_input(index, author, can_move=can_move)
-                gap = held or self._files.find_changed_input(index)
+                gap = held or self._files.find_changed_input(index) or self._files.find_lost_output()
                 if gap and can_move:
                     raise NeedsThisMachine(gap)
                 if error := self._reject(gap):
                     return error
-            self._files.apply(index, self._route.name, author, can_move=can_move and not author.is_reused)
+            self._files.apply(index, self._route.name, author, can_move=can_move)
         except NeedsThisMachine as exc:
-            assert gaps is not None  # noqa: S101
+            if gaps is None or not can_move:
+                return self._fail(exc.obstacle)
             self._later_gap = reasons.SILENT  # the task's later calls may need this one's files too
             gaps.router.keep_call(self._route.name, exc.obstacle)
             raise NeedsThisMachine from None

@@ -449,6 +449,9 @@ class History:
     def _claim_append(self, call: int, change: Stored) -> bool:
         """Return whether a change is an append that its file still has from an earlier run."""
         entry = change.entry
+        if entry.is_appended and self.has_applied(call):  # writing it again would drop the appends of later calls
+            with contextlib.suppress(OSError):  # the file is shorter
+                return digest_pieces(read_file(entry.path, 0, entry.size_bytes)) == digest_pieces(change.read())
         if entry.action is not Action.APPEND:
             return False
         events = [event for event in self._by_author.get(call, ()) if event.path == entry.raw_path]

@@ -209,7 +209,7 @@ def _read_copy(outcomes: Outcomes, index: int) -> _Copy:
     if not is_success:
         raise UnsupportedValue(str(value)) if is_unreturnable(value) else _Inconclusive
     changes = outcomes.list_files(index)
-    whole = [change for change in changes if change.entry.action is Action.FILE]
+    whole = [change for change in changes if change.entry.action is Action.FILE and not change.entry.is_appended]
     files = {
         change.entry.path: outline_data(change.read_start(MAX_TEXT_BYTES), change.entry.size_bytes)
         for change in whole[:_MAX_FILES]

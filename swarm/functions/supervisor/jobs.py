@@ -59,7 +59,7 @@ class Jobs:
     def iter_unfinished(self) -> Iterator[str]:
         """Yield the outputs that the remaining processes are still writing."""
         for pid, _ in self._iter_running():
-            yield from list_unfinished(pid) - list_unfinished(self._pid)
+            yield from _list_unfinished(pid) - _list_unfinished(self._pid)
 
     def _iter_running(self) -> Iterator[tuple[int, str]]:
         for pid in self.started:
@@ -91,7 +91,7 @@ def _iter_sockets(pid: int) -> Iterator[str]:
                     yield handle
 
 
-def list_unfinished(pid: int) -> set[str]:
+def _list_unfinished(pid: int) -> set[str]:
     """Return the files that a process has open for writing, apart from logs, which are valid at any length."""
     paths = {}
     with contextlib.suppress(OSError):  # it has ended, or has made itself unreadable

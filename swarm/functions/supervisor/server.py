@@ -231,9 +231,9 @@ class Server:
         assert call is not None  # noqa: S101
         if call.name == "ptrace":
             self._record.add(Kind.UNOBSERVED, "it ran a debugger, which cannot attach to a supervised process")
-        elif call.name in ("fallocate", "fcntl", "flock"):
+        elif call.name == "fallocate":
             if self._returns_files:
-                self._note_descriptor(stop, call.name)
+                self._disks.check_allocation(f"/proc/{stop.thread}/fd/{stop.get_integer(0)}", sum(stop.arguments[2:4]))
         elif call.name == "kill":
             self._has_killed |= bool(stop.get_integer(1))
             if stop.get_integer(1) and self._is_other_program(stop.get_integer(0)):
@@ -246,13 +246,6 @@ class Server:
                 self._note_operand(stop, call.name, operand, is_library=is_library)
         elif (path := _read_path(stop, call.operands[0])) in self._files.watched:
             self._record.protect(f"change {os.path.relpath(path)}")
-
-    def _note_descriptor(self, stop: Stop, name: str) -> None:
-        link = f"/proc/{stop.thread}/fd/{stop.get_integer(0)}"
-        if name == "fallocate":
-            self._disks.check_allocation(link, sum(stop.arguments[2:4]))
-        elif (path := os.readlink(link)).startswith("/") and self._surroundings.is_shared(path):
-            self._statuses.note_lock(path)
 
     def _note_operand(self, stop: Stop, name: str, operand: Operand, *, is_library: bool) -> None:
         path = _read_path(stop, operand)
@@ -292,9 +285,7 @@ class Server:
     def _note_status(self, stop: Stop, name: str, event: Event, *, is_command: bool) -> None:
         if not (is_command or event.operation is Operation.SET_STATUS) or not self._surroundings.is_shared(event.path):
             return
-        if event.operation is Operation.READ:
-            self._statuses.note_opening(event.path, stop.thread)
-        elif event.operation is Operation.LIST:
+        if event.operation is Operation.LIST:
             self._statuses.note_listing(event.path, stop.thread)
         else:
             self._statuses.note(name, stop.arguments, event.path, stop.thread if is_command else None)

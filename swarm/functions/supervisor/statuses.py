@@ -1,4 +1,4 @@
-"""What commands ask about the status of shared paths, and the modes and locks that calls set.
+"""What commands ask about the status of shared paths, and the modes that calls set.
 
 A worker's copy of a file has its size, mode and modification time. Its other times, and all of a directory's, differ.
 """
@@ -33,15 +33,13 @@ _COMPARISON: Final = re.compile(r" -[no]t ")
 
 @dataclass(frozen=True)
 class StatusUses:
-    """One call's paths. See ``Evidence`` for the first three."""
+    """One call's paths. See ``View`` for the first two."""
 
     misread: set[str] = field(default_factory=set)
     examined: set[str] = field(default_factory=set)
-    opened: set[str] = field(default_factory=set)
     #: The directories whose times a command has saved in an archive.
     archived: set[str] = field(default_factory=set)
     with_mode: set[str] = field(default_factory=set)
-    locked: set[str] = field(default_factory=set)
 
 
 class Statuses:
@@ -84,17 +82,9 @@ class Statuses:
         elif mask & _OTHER_TIMES or (mask & _MODIFICATION_TIME and os.path.isdir(path)):
             self._uses.misread.add(path)
 
-    def note_opening(self, path: str, command: int) -> None:
-        """Note that a command can get a file's status from its descriptor, which is not observed."""
-        if os.path.isfile(path) and self._find_mask(command, path) == _BASIC_FIELDS:
-            self._uses.opened.add(path)
-
     def note_listing(self, path: str, command: int) -> None:
         if _read_program(command) in _ARCHIVERS:
             self._uses.archived.add(path)
-
-    def note_lock(self, path: str) -> None:
-        self._uses.locked.add(path)
 
     def take(self) -> StatusUses:
         uses = self._uses

@@ -6,7 +6,6 @@ libseccomp would build the same filter, but this runs in the caller's own enviro
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import struct
 from typing import Final, NamedTuple
@@ -102,8 +101,6 @@ FILTERED: Final = (
     SystemCall("setxattr", 188, 5, _paths(Operation.SET_STATUS)),
     SystemCall("removexattr", 197, 14, _paths(Operation.SET_STATUS)),
     SystemCall("fallocate", 285, 47),
-    SystemCall("flock", 73, 32),
-    SystemCall("fcntl", 72, 25),
     SystemCall("bind", 49, 200),
     SystemCall("connect", 42, 203),
     SystemCall("sendto", 44, 206),
@@ -153,10 +150,6 @@ def _list_exemptions(name: str, *, has_network: bool) -> list[_Instruction]:
         return _allow_if(3, _JUMP_IF_SET, _AT_EMPTY_PATH) + _allow_if(0, _JUMP_IF_EQUAL, UNOBSERVED)
     if name == "sendto" and has_network:  # without an address, it matters only for the name in a failing lookup
         return _allow_if(5, _JUMP_IF_EQUAL, 0)
-    if name == "flock":
-        return _allow_if(1, _JUMP_IF_SET, fcntl.LOCK_SH | fcntl.LOCK_UN)
-    if name == "fcntl":  # databases take many locks, but do not wait for them
-        return [(_LOAD, 0, 0, 16 + 8), (_JUMP_IF_EQUAL, 1, 0, fcntl.F_SETLKW), _ALLOW]
     return []
 
 

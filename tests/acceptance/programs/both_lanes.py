@@ -1,6 +1,7 @@
 """Two stages of calls that print, append and write files. The arguments are a seed, and the call after which to die."""
 
 import concurrent.futures
+import logging
 import multiprocessing
 import os
 import random
@@ -13,11 +14,14 @@ from pathlib import Path
 import joblib
 
 
+def log(line):
+    logging.FileHandler("results/log").emit(logging.makeLogRecord({"msg": line}))
+
+
 def produce(number, delay_s):
     time.sleep(delay_s)
     print("produced", number, flush=True)
-    with open("results/log", "a") as log:
-        print("produced", number, file=log)
+    log(f"produced {number}")
     Path(f"results/{number}").write_text(str(number * int(Path("data/factor").read_text())))
     return number, socket.gethostname()
 
@@ -26,8 +30,7 @@ def consume(number, delay_s):
     time.sleep(delay_s)
     value = int(Path(f"results/{number}").read_text()) + 1
     print("consumed", number, value, flush=True)
-    with open("results/log", "a") as log:
-        print("consumed", number, file=log)
+    log(f"consumed {number}")
     return value, socket.gethostname()
 
 

@@ -20,7 +20,7 @@ def patch(path, data):
         file.write(data[:3])
 
 
-def operate(directory, seed):
+def operate(directory, seed, _named=()):
     rng = random.Random(seed)
     seen = [(str(path), path.is_dir() or zlib.crc32(path.read_bytes())) for path in sorted(directory.rglob("*"))]
     for _ in range(8):
@@ -32,7 +32,6 @@ def operate(directory, seed):
         )
         with contextlib.suppress(OSError):
             function(path, *arguments)
-    append("data/log", b"call\n")
     if rng.random() < 0.15:
         raise ValueError(seen)
     return seen
@@ -41,7 +40,7 @@ def operate(directory, seed):
 def run(executor, seed):
     directories = [Path("data", str(number)) for number in range(4)]
     for step in range(5):
-        futures = [executor.submit(operate, directory, f"{seed} {step} {directory}") for directory in directories]
+        futures = [executor.submit(operate, one, f"{seed} {step} {one}", list(one.rglob("*"))) for one in directories]
         print(step, flush=True)
         print([future.exception() or future.result() for future in futures])
         with contextlib.suppress(ValueError):

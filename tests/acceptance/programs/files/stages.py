@@ -7,6 +7,7 @@ from pathlib import Path
 
 DATA = Path(__file__).resolve().parent / "data"
 DEPTH = len(Path(__file__).parents)
+JOURNAL = logging.getLogger("journal")
 os.makedirs("results/upper case", exist_ok=True)
 logging.basicConfig(filename="run.log")
 with open("results/index.txt", "w") as index:
@@ -14,23 +15,20 @@ with open("results/index.txt", "w") as index:
 
 
 def open_journal():
-    global JOURNAL
-    JOURNAL = open("results/journal.txt", "a", buffering=1)
+    JOURNAL.addHandler(logging.FileHandler("results/journal.txt"))
 
 
 def convert(path):
     with open(f"results/upper case/{path.name}", "w") as target:
         subprocess.run(["sed", "s/o/O/g", path], stdout=target, check=True)
-    with open("results/index.txt", "a") as index:
-        index.write("converted\n")
-    JOURNAL.write("seen\n")
+    JOURNAL.error("seen")
     return path.stat().st_mtime, path.stat().st_mode, os.listdir(DATA / "empty"), os.getcwd(), Path.home()
 
 
-def combine():
+def combine(inbox):
     texts = [path.read_text() for path in sorted(Path("results/upper case").iterdir())]
     Path("results/all.txt").write_text(Path("results/separator").read_text().join(texts) * 20_000)
-    os.rename("data/inbox", "results/done")
+    os.rename(inbox, "results/done")
     return len(Path(__file__).parents) == DEPTH
 
 

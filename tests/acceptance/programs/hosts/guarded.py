@@ -4,6 +4,7 @@ import ctypes
 import fcntl
 import glob
 import json
+import logging
 import mmap
 import os
 import shutil
@@ -13,7 +14,7 @@ import stat
 import subprocess
 import sys
 import threading
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
@@ -21,11 +22,15 @@ created = set()
 
 
 def attempt(function, *arguments):
-    future = pool.submit(function, *arguments)
+    def call():  # a pool gives up on a function that keeps failing, so each case has its own
+        return function(*arguments)
+
+    call.__name__ = call.__qualname__ = name
+    future = pool.submit(call)
     return f"failed: {future.exception()}" if future.exception() else future.result()
 
 
-def shell(top, command):
+def shell(top, command, *_named):
     return subprocess.getoutput(f"cd {top} && {command}")
 
 
@@ -46,9 +51,15 @@ def case_open_database(top):
     return outcome, count_rows(top / "a.db")
 
 
+def log_line(path):
+    with closing(logging.FileHandler(path)) as handler:
+        handler.handle(logging.makeLogRecord({"msg": "call"}))
+    return ""
+
+
 def case_open_log(top):
     with open(top / "log", "a", buffering=1) as log:
-        appended = attempt(shell, top, "echo call >> log")
+        appended = attempt(log_line, top / "log")
         outcome = attempt(shell, top, "mv log log.1")
         log.write("program\n")
     return outcome, [appended, shell(top, "grep -r .")]
@@ -99,7 +110,9 @@ def case_recent_files(top):
 
 def case_old_files(top):
     shell(top, "mkdir deep; touch new.tmp; touch -d 2001-01-01 old.tmp deep/old.tmp")
-    return attempt(shell, top, "find . -name '*.tmp' -mtime +7 -delete"), shell(top, "find -type f")
+    return attempt(shell, top, "find . -name '*.tmp' -mtime +7 -delete", *top.rglob("*.tmp")), shell(
+        top, "find -type f"
+    )
 
 
 def case_found_owner(top):
@@ -141,34 +154,29 @@ def case_older_slot(top):
 
 def case_doubtful_slot(top):
     shell(top, "echo old | tee a b")
-    return attempt(shell, top, f"echo new > {OLDEST % 'a b'}"), None
+    return attempt(shell, top, f"echo new > {OLDEST % 'a b'}"), shell(top, "cat a b")
 
 
 def case_opened_files(top):
     shell(top, "echo data | tee m z c a k")
     oldest = "opendir D, q(.); print((sort { open A, $a; open B, $b; -C A <=> -C B } grep /\\w/, readdir D)[-1])"
-    return attempt(shell, top, f"rm $(perl -e '{oldest}')"), None
+    return attempt(shell, top, f"echo new > $(perl -e '{oldest}')"), shell(top, "sort -u *")
 
 
-def case_equal_files(top):
-    shell(top, "echo same | tee a b; echo other > c")
-    return attempt(shell, top, "for one in [b-z]; do cmp -s a $one && rm $one; done; true"), shell(top, "echo *")
-
-
-def back_up(top):
+def back_up(top, old):
     shutil.copytree(top / "in", top / "copy")
-    os.remove(top / "in/a")
+    os.remove(old)
     return ""
 
 
 def case_backup(top):
     shell(top, "mkdir in; echo data | tee in/a in/b")
-    return attempt(back_up, top), shell(top, "echo */*")
+    return attempt(back_up, top, top / "in/a"), shell(top, "echo */*")
 
 
 def case_archive(top):
     shell(top, "mkdir -p in/deep; echo data | tee in/a in/b $(seq -f in/deep/%g 50)")
-    return attempt(shell, top, "tar cf in.tar in && rm in/a"), shell(top, "tar tf in.tar | wc -l")
+    return attempt(shell, top, "tar cf in.tar in"), None
 
 
 def case_tar_directory(top):
@@ -203,31 +211,15 @@ def case_refused_input(top):
     return attempt(shell, top, command), shell(top, "ls")
 
 
-def append_locked(top, lock, names):
+def append_record(top):
     with open(top / "store", "a") as store:
-        lock(store, fcntl.LOCK_EX)
-        for name in names:
-            with open(top / name, "a") as file:
-                print(store.tell(), file=file)
-    return ""
+        fcntl.flock(store, fcntl.LOCK_EX)
+        print(store.tell(), file=store)
 
 
-def append_twice(top, lock, names):
-    shell(top, "echo start | tee store index")
-    outcomes = pool.map(append_locked, [top] * 2, [lock] * 2, [names] * 2, chunksize=2)
-    return "".join(outcomes), shell(top, "wc -l < store")
-
-
-def case_locked_rows(top):
-    return append_twice(top, fcntl.flock, ["store"])
-
-
-def case_flock_offsets(top):
-    return append_twice(top, fcntl.flock, ["store", "index"])
-
-
-def case_lockf_offsets(top):
-    return append_twice(top, fcntl.lockf, ["store", "index"])
+def case_appended_record(top):
+    shell(top, "echo start > store")
+    return attempt(append_record, top), shell(top, "cat store")
 
 
 def start_writer(top):
@@ -240,12 +232,23 @@ def case_unfinished_process(top):
 
 
 def start_thread(top):
-    created.add(open(top / "a", "w"))  # noqa: SIM115
-    threading.Thread(target=threading.Event().wait, daemon=False).start()
+    threading.Timer(600, (top / "a").touch).start()
 
 
 def case_unfinished_thread(top):
     return attempt(start_thread, top), os.listdir(top)
+
+
+def write_later(top):
+    threading.Timer(0.2, (top / "timer").touch).start()
+    ThreadPoolExecutor().submit(shell, top, "sleep 0.2; touch pool")
+    idle = ThreadPoolExecutor()
+    created.add(idle)
+    return idle.submit(str).result()
+
+
+def case_late_files(top):
+    return attempt(write_later, top), sorted(os.listdir(top))
 
 
 def case_private_copies(top):
@@ -256,11 +259,10 @@ def case_private_copies(top):
     return "", shell(top, "stat -c %a a b c d").split()
 
 
-def case_harmless_removals(top):
-    shell(top, "mkdir by-time old; touch -d 2001-01-01 by-time/a; touch by-time/b old/a 1.tmp e f; echo a | tee b c d")
-    command = "gzip b; sed -i s/a/b/ c; echo new > d; rm -r old *.tmp; cd by-time; ls -t | tail -n +2 | xargs rm"
-    command = f"for one in b c e; do [ -s $one ] || rm $one; done; test -e f; {command}"
-    return attempt(shell, top, command), shell(top, "echo * */*; cat c d")
+def case_named_files(top):
+    shell(top, "mkdir old; touch old/a; echo a | tee b c d")
+    command = "gzip b; sed -i s/a/b/ c; echo new > d; cat d > e; rm -r old"
+    return attempt(shell, top, command, top / "b", top / "c", top / "old"), shell(top, "echo *; cat c e")
 
 
 def case_mapped_file(top):
@@ -308,7 +310,9 @@ def case_private_directory(top):
 
 def case_modes(top):
     shell(top, "touch a b c d; chmod 666 a; chmod 600 b")
-    return attempt(shell, top, "chmod 644 a b; chmod 640 c; chmod 755 d; cp a e; touch f; mkdir g"), list_modes(top)
+    return attempt(
+        shell, top, "chmod 644 a b; chmod 640 c; chmod 755 d; cp a e; touch f; mkdir g", *top.iterdir()
+    ), list_modes(top)
 
 
 def case_deleted_suffix(top):
@@ -406,8 +410,7 @@ def case_index(top):
 
 def case_hard_links(top):
     shell(top, "touch a; ln a b")
-    attempt(os.path.samefile, top / "a", top / "b")
-    return "", None
+    return attempt(os.path.samefile, top / "a", top / "b"), None
 
 
 def build(path):

@@ -54,7 +54,7 @@ CASES = {
     "locked": (lambda top: hold(top, "r", fcntl.LOCK_EX), "cat a"),
     "unread": (str, "rm *; ls"),
     "readers": (lambda top: hold(top, "r", fcntl.LOCK_SH), "cat a"),
-    "log": (lambda top: hold(top, "a", fcntl.LOCK_UN), "echo call >> a"),
+    "append": (str, "echo call >> a"),
     "gzip": (str, "gzip a; zcat a.gz"),
     "rerun": (str, "echo new > a"),
 }
@@ -68,7 +68,7 @@ def find_notice(name):
 def run_case(pool, name):
     prepare, command = CASES[name]
 
-    def call(top):
+    def call(top, _named):
         return run(top, command)
 
     call.__name__ = call.__qualname__ = name  # each function gets a notice once
@@ -80,7 +80,7 @@ def run_case(pool, name):
             top.mkdir(parents=True)
             (top / "a").write_text("a")
             held.append(prepare(top))
-        results += pool.map(call, tops)
+        results += pool.map(call, tops, [top / "a" if name == "gzip" else None for top in tops])
     outputs, parents = map(set, zip(*results, strict=True))
     return sorted(outputs), parents != {PROGRAM}, find_notice(name)
 

@@ -107,7 +107,7 @@ def operate(top, seed):
     return f"{function.__name__}{arguments}: {value}"
 
 
-def operate_repeatedly(top, seed):
+def operate_repeatedly(top, seed, _named):
     return [operate(top, f"{seed} {step}") for step in range(6)]
 
 
@@ -117,7 +117,8 @@ if __name__ == "__main__":
             tree = f"out/{number}"
             create_tree(tree)
             for turn in range(4):
-                print(*pool.submit(operate_repeatedly, tree, f"{number} {turn}").result(), sep="\n")
+                paths = list(pathlib.Path(tree).rglob("*"))
+                print(*pool.submit(operate_repeatedly, tree, f"{number} {turn}", paths).result(), sep="\n")
                 print("edit", operate(tree, f"edit {number} {turn}"))
             print(describe_tree(tree))
     shutil.rmtree("out")

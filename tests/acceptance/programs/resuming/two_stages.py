@@ -1,5 +1,6 @@
 """A job of two stages that kills itself at the point that DIE names. Each call returns a mark of its own run."""
 
+import logging
 import os
 import shutil
 import signal
@@ -10,15 +11,13 @@ from pathlib import Path
 
 def square(number):
     Path(f"results/{number}.txt").write_text(str(number**2))
-    with open("results/log", "a") as log:
-        log.write("squared\n")
+    logging.FileHandler("results/log").emit(logging.makeLogRecord({"msg": "squared"}))
     print("squared")
     return os.urandom(8).hex()
 
 
-def scale(number):
-    source = Path(f"results/{number}.txt")
-    Path(f"results/{number}.out").write_text(source.read_text() + Path("results/total").read_text())
+def scale(source):
+    source.with_suffix(".out").write_text(source.read_text() + Path("results/total").read_text())
     source.unlink()
     return os.urandom(8).hex()
 
@@ -40,7 +39,7 @@ with ProcessPoolExecutor() as pool:
         reach(f"a{index}", mark)
     Path("results/total").write_text(str(sum(int(path.read_text()) for path in Path("results").glob("*.txt"))))
     reach("middle")
-    for index, future in enumerate([pool.submit(scale, number) for number in range(12)]):
+    for index, future in enumerate([pool.submit(scale, Path(f"results/{number}.txt")) for number in range(12)]):
         reach(f"b{index}", future.result())
 Path("results/report").write_text(Path("results/3.out").read_text())
 reach("end")

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from harness.scene import until
 from harness.tied import tied
 from swarm.content.cid import raw_cid
-from swarm.content.file_archive import Action, Basis, Entry
+from swarm.content.file_archive import Action, Entry
 from swarm.content.file_uses import Use
 from swarm.content.manifest import ContentRef, Relayed
 from swarm.content.offered_files import CHANGED_LINK
@@ -66,6 +66,7 @@ def test_a_file_of_another_process_stays_until_that_has_closed_it(path, script, 
         receive([entry], [path.parent])
     assert path.read_text() == "old"
 
+    path.with_suffix(".2").unlink(missing_ok=True)
     receive([entry], [path.parent])
     assert not path.exists() or not path.read_text()
 
@@ -191,11 +192,13 @@ def test_changing_one_of_several_hard_links_is_an_obstacle(path):
     assert "hard links" in find_obstacle(path, pack(path, b"new", old=b"old")).cause
 
 
-def test_an_unread_file_is_deleted_only_if_its_call_cannot_move(path):
-    entry = pack(path, b"", Action.DELETE, b"old", basis=Basis.UNREAD)
-    assert "has not read" in find_obstacle(path, entry).cause
-    receive([entry], [path.parent])
-    assert not path.exists()
+@pytest.mark.parametrize("is_forbidden", [True, 1, 2, 3])  # stored results have the numbers
+def test_a_forbidden_change_is_never_applied(path, is_forbidden):
+    entry = pack(path, b"", Action.DELETE, b"old", is_forbidden=is_forbidden)
+    assert "arguments do not name" in find_obstacle(path, entry).cause
+    with pytest.raises(SwarmError, match="arguments do not name"):
+        receive([entry], [path.parent])
+    assert path.read_text() == "old"
 
 
 def test_a_snapshots_header_is_that_of_earlier_releases():

@@ -7,6 +7,7 @@ import io
 import itertools
 import math
 import os
+import re
 import signal
 import struct
 import subprocess
@@ -17,10 +18,9 @@ from types import SimpleNamespace
 import pytest
 
 from harness.package_index import write_files
-from swarm.content.call_reports import encode_report
-from swarm.content.environment import EnvironmentReport, Kind
 from swarm.content.file_archive import Action, Entry, find_entry, read_archive
 from swarm.content.manifest import Relayed
+from swarm.dropin import reasons
 from swarm.dropin.files.kept import KeptFiles
 from swarm.dropin.files.listing import Listing
 from swarm.dropin.files.rules import build_layout
@@ -29,8 +29,7 @@ from swarm.dropin.options import parse_options
 from swarm.dropin.receiving import returned_files
 from swarm.dropin.resuming.history import Exemptions, History
 from swarm.dropin.resuming.records import OWN_PREFIX, Sent
-from swarm.errors import ConfigurationError, SwarmError
-from swarm.model import Status
+from swarm.errors import ConfigurationError, GapError, SwarmError
 from swarm.process.retention import KEPT_S
 
 
@@ -43,11 +42,14 @@ def read_tree(top):
     return {str(path.relative_to(top)): path.read_bytes() for path in Path(top).rglob("*") if path.is_file()}
 
 
-def receive(entries, files, read=(), map_key=None):
+def receive(entries, files, read=()):
     layout = build_layout([str(path) for path in files], [str(path) for path in read])
     returned = returned_files.Returned(None, "task", Relayed(inline=b"".join(entries)), layout)
     journal = SimpleNamespace(records=[], add=lambda _: None)
-    returned.apply(0, "f", returned_files.Author(History(journal, 0, 0), 0, map_key))
+    try:
+        returned.apply(0, "f", returned_files.Author(History(journal, 0, 0), 0))
+    except reasons.NeedsThisMachine as exc:
+        raise GapError(exc.obstacle.details) from None
 
 
 @pytest.fixture
@@ -74,11 +76,10 @@ def project(tmp_path, new_program):
 def test_replacing_a_file_under_another_spelling_is_not_blamed_on_another_call(project, monkeypatch):
     changes = Relayed(inline=pack(project.data / "a.txt", b"new"))
     returned = returned_files.Returned(None, "task", changes, build_layout([str(project.data)]))
-    assert returned.find_obstacle(0).is_conflict
+    assert returned.find_obstacle(0).kind == reasons.CHANGED_FILE.kind
     list_names = os.listdir
     monkeypatch.setattr(os, "listdir", lambda path: [name.replace("a.txt", "A.txt") for name in list_names(path)])
-    obstacle = returned.find_obstacle(0)
-    assert (obstacle.is_conflict, "another letter case" in obstacle.cause) == (False, True)
+    assert "another letter case" in returned.find_obstacle(0).cause
 
 
 @pytest.mark.parametrize(
@@ -98,32 +99,36 @@ def test_a_path_outside_fails_the_call_and_changes_nothing(project, path):
     ],
 )
 @pytest.mark.parametrize("action", [Action.FILE, Action.APPEND, Action.DELETE])
-def test_a_dangerous_file_is_set_aside_and_named(project, name, action, caplog):
-    project.receive(pack(project.data / name, b"bad", action), pack(project.data / "z/.zarray", b"{}"))
-    assert read_tree(project.top) == project.before | {"data/z/.zarray": b"{}"}
-    assert project.list_kept() == ([] if action is Action.DELETE else [b"bad"])
-    assert name in caplog.text
+def test_a_dangerous_file_fails_its_call(project, name, action):
+    with pytest.raises(GapError, match=re.escape(name)):
+        project.receive(pack(project.data / name, b"bad", action), pack(project.data / "z/.zarray", b"{}"))
+    assert read_tree(project.top) == project.before
+    assert project.list_kept() == ([b"{}"] if action is Action.DELETE else [b"bad", b"{}"])
 
 
 def test_a_link_does_not_replace_a_directory(project):
     (project.data / "sub").mkdir()
-    project.receive(
-        pack(project.data / "sub", action=Action.DELETE), pack(project.data / "sub", b"/", Action.UNSUPPORTED)
-    )
+    with pytest.raises(GapError, match="it is a link"):
+        project.receive(
+            pack(project.data / "sub", action=Action.DELETE), pack(project.data / "sub", b"/", Action.UNSUPPORTED)
+        )
     assert (project.data / "sub").is_dir()
     assert not (project.data / "sub").is_symlink()
 
 
 def test_no_file_becomes_executable(project):
-    project.receive(pack(project.data / "a.jpg", b"JFIF", mode=0o777), pack(project.data / "b.jpg", b"\x7fELF"))
+    project.receive(pack(project.data / "a.jpg", b"JFIF", mode=0o777))
+    with pytest.raises(GapError, match="could be run"):
+        project.receive(pack(project.data / "b.jpg", b"\x7fELF"))
     assert not (project.data / "a.jpg").stat().st_mode & 0o111
     assert not (project.data / "b.jpg").exists()
 
 
 def test_an_append_does_not_reach_another_name_of_its_file(project):
     os.link(project.top / "private/b.txt", project.data / "hard.txt")
-    project.receive(pack(project.data / "hard.txt", b"!", Action.APPEND, b"mine", old_size_bytes=4))
-    assert read_tree(project.top) == project.before | {"data/hard.txt": b"mine!"}
+    with pytest.raises(GapError, match="hard links"):
+        project.receive(pack(project.data / "hard.txt", b"!", Action.APPEND, b"mine", old_size_bytes=4))
+    assert read_tree(project.top) == project.before | {"data/hard.txt": b"mine"}
 
 
 @pytest.mark.slow
@@ -136,7 +141,7 @@ def test_a_million_files_are_refused(project):
 
 def test_a_conflict_keeps_every_version(project):
     project.receive(pack(project.data / "a.txt", b"first", old=b"old"))
-    project.receive(pack(project.data / "a.txt", b"first", old=b"old"))
+    project.receive(pack(project.data / "a.txt", b"first", old=b"old", is_certain=True))
     for content, was_read in ((b"second", False), (b"first", True)):
         with pytest.raises(SwarmError, match=r"a\.txt"):
             project.receive(pack(project.data / "a.txt", content, old=b"old", was_read=was_read))
@@ -199,6 +204,19 @@ def test_an_append_is_confirmed_before_the_other_changes_of_its_call_end(project
         assert (needed, resumed.unconfirmed) == ([], set())
 
 
+@pytest.mark.parametrize(("content", "is_written"), [("first second", False), ("other content", True), ("", True)])
+def test_a_reused_call_does_not_undo_the_appends_to_a_file_that_it_has_started(project, content, is_written):
+    path = project.data / "rows"
+    changes = list(read_archive(io.BytesIO(pack(path, b"first", was_read=True, is_certain=True)), 1))
+    records = []
+    with History(SimpleNamespace(records=[], add=records.append), 0, 0).record_changes(0, changes):
+        path.write_text("first")
+    path.write_text(content)
+
+    with History(SimpleNamespace(records=records, add=records.append), 1, 0).record_changes(0, changes) as needed:
+        assert bool(needed) == is_written
+
+
 def test_versions_are_deleted_after_a_week(project):
     old, recent = KeptFiles().directory, KeptFiles().directory
     os.utime(old, (0, os.path.getmtime(old) - KEPT_S - 1))
@@ -258,7 +276,7 @@ def test_deep_paths_count_with_their_directories(project):
 
 
 def test_a_file_in_the_way_is_a_conflict(project):
-    with pytest.raises(SwarmError, match="that file has changed"):
+    with pytest.raises(SwarmError, match="has also changed its file"):
         project.receive(pack(project.data / "0.txt", b"x"), pack(project.data / "a.txt/below", b"y"))
     assert (read_tree(project.top), project.list_kept()) == (project.before, [b"x", b"y"])
 
@@ -271,12 +289,10 @@ def summarize(caplog):
 
 @pytest.mark.parametrize("target", [".trash/a.txt", "a.sh", ".cache/a.txt"])
 @pytest.mark.parametrize("action", [Action.DELETE, Action.FILE], ids=["deleted", "emptied"])
-def test_a_source_stays_if_an_output_is_set_aside(project, target, action, caplog):
-    project.receive(pack(project.data / "a.txt", b"", action, b"old"), pack(project.data / target, b"old"))
+def test_a_source_stays_if_an_output_is_refused(project, target, action):
+    with pytest.raises(GapError, match=target):
+        project.receive(pack(project.data / "a.txt", b"", action, b"old"), pack(project.data / target, b"old"))
     assert read_tree(project.top) == project.before
-    summary = summarize(caplog)
-    assert target in summary.partition("not deleted")[0]
-    assert "a.txt" in summary.partition("not deleted")[2]
 
 
 def test_a_cache_in_a_shared_path_is_not_an_output(project):
@@ -284,38 +300,19 @@ def test_a_cache_in_a_shared_path_is_not_an_output(project):
     assert not (project.data / "a.txt").exists()
 
 
-def test_a_file_that_stays_is_not_replaced_by_a_directory(project):
-    source = project.data / "a.txt"
-    entries = [(source, b"", Action.DELETE, b"old"), (source, b"", Action.DIRECTORY), (source / "part", b"new")]
-    project.receive(*(pack(*entry, has_unshared=True) for entry in entries))
-    assert (read_tree(project.top), project.list_kept()) == (project.before, [b"new"])
+def test_a_call_with_a_lost_output_deletes_nothing(project):
+    with pytest.raises(GapError, match="one of its outputs may not arrive"):
+        project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old", has_unshared=True))
+    assert read_tree(project.top) == project.before
 
 
-def test_a_warning_in_a_stored_result_of_0_4_0_stops_later_deletions(project):
-    report = encode_report(None, "", environment=EnvironmentReport("3.12", ((Kind.WRITTEN, "/archive/a.gz"),)))
-    result = SimpleNamespace(status=Status.FAILED, reason="executor_error", report=report, manifest=None)
-    returned_files.receive_changes(None, result, build_layout([str(project.data)]))
-    project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old"))
-    assert (project.data / "a.txt").exists()
-    project.receive(pack(project.data / "a.txt", b"", Action.DELETE, b"old", has_unshared=False))
-    assert not (project.data / "a.txt").exists()
-
-
-def test_every_refused_output_is_named(project, caplog):
-    for number in range(30):
-        project.receive(pack(project.data / f"{number}.sh", b"x"))
-    assert caplog.text.count(".sh") == 10
-    listed = Path(summarize(caplog).partition("list is in:")[2].split()[0]).expanduser().read_text()
-    assert all(f"/{number}.sh: it could be run\n" in listed for number in range(30))
-
-
-def test_a_notebook_names_the_files_of_each_map(project, caplog, monkeypatch):
-    monkeypatch.setattr(sys, "ps1", ">>> ", raising=False)
-    for map_key in (1, 2):
-        caplog.clear()
-        for number in range(12):
-            receive([pack(project.data / f"{number}.sh", b"x")], [project.data], map_key=map_key)
-        assert (caplog.text.count(".sh"), caplog.text.count("summary.txt")) == (10, 1)
+def test_a_directory_with_a_file_that_its_call_has_not_seen_is_a_conflict(project):
+    write_files(project.data, {"sub/seen": "a", "sub/new": "b"})
+    with pytest.raises(GapError, match="has also changed its file"):
+        project.receive(
+            pack(project.data / "sub", action=Action.DELETE), pack(project.data / "sub/seen", b"", Action.DELETE, b"a")
+        )
+    assert read_tree(project.data / "sub") == {"seen": b"a", "new": b"b"}
 
 
 def test_calls_may_replace_their_own_notebook_until_the_user_edits_it(project):
@@ -324,15 +321,20 @@ def test_calls_may_replace_their_own_notebook_until_the_user_edits_it(project):
     project.receive(pack(notebook, b"2", old=b"1"))
     assert notebook.read_bytes() == b"2"
     notebook.write_bytes(b"edited")
-    project.receive(pack(notebook, b"3", old=b"edited"))
+    with pytest.raises(GapError, match="may not change this file"):
+        project.receive(pack(notebook, b"3", old=b"edited"))
     assert notebook.read_bytes() == b"edited"
 
 
 def test_the_innermost_named_path_decides_what_calls_may_change(project):
     (project.top / "alias").symlink_to(project.data / "inputs")
-    entries = [pack(project.top / name, b"x") for name in ("c", "data/c", "data/inputs/c", "new/results/c")]
+    entries = [pack(project.top / name, b"x") for name in ("data/c", "new/results/c")]
     entries.append(pack(project.top / "new", action=Action.DIRECTORY))
-    receive(entries, [project.data, project.top / "new/results"], [project.top, project.top / "alias"])
+    paths = [project.data, project.top / "new/results"], [project.top, project.top / "alias"]
+    receive(entries, *paths)
+    for name in ("c", "data/inputs/c"):
+        with pytest.raises(GapError, match="instead of --read"):
+            receive([pack(project.top / name, b"x")], *paths)
     assert read_tree(project.top) == project.before | {"data/c": b"x", "new/results/c": b"x"}
 
 
