@@ -177,8 +177,12 @@ class SiteEvidence:
         self.confirmed.add(case.outcome)
         self._agreements[case.outcome] += 1
         case.tasks.discard(task)
-        case.run = case.refutations = 0
-        case.earlier = case.total
+        if case.refutations and case.run > 1:  # a broken worker is right about dead links too
+            return
+        case.refutations = 0
+        if case.worker in self.job.proven:
+            case.run = 0
+            case.earlier = case.total
 
     def refute(self, case: Case, task: int) -> None:
         """Record that another worker has got the page of one of the case's tasks."""
@@ -215,7 +219,8 @@ class SiteEvidence:
             return True
         if case.awaits_opinion(now) or not case.run:
             return False
-        if case.run > 1 and case.worker not in self.job.proven:
+        min_run = MIN_RUN if case.outcome in self.confirmed else 2
+        if case.run >= min_run and case.worker not in self.job.proven:
             return True
         others = self._count_elsewhere(case)
         chance = (others / (self.pages + others)) ** case.run

@@ -303,6 +303,24 @@ def test_dead_links_cost_few_repeats(tmp_path, workers):
         assert not list_blamed(fleet)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_dead_links_do_not_excuse_a_worker_that_gets_404_for_every_page(tmp_path, seed):
+    with open_swarm(tmp_path, rate_per_s=8.0, seed=seed) as fleet:
+        alice, *_ = fleet.workers.values()
+        dead = {}
+
+        def serve(worker, url):
+            is_dead = dead.setdefault(url, fleet.rng.random() < 0.3)
+            return "http_4xx" if is_dead or worker == alice.name else serve_product(url)
+
+        fleet.sites.all[HOST].serve = serve
+
+        run_job(fleet, 60)
+
+        assert count_layouts(fleet) == {"shop": 60 - sum(dead.values())}
+        assert list_blamed(fleet) == {alice.ref.address}
+
+
 def test_site_that_forbids_everyone_gets_each_request_once(tmp_path):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
         fleet.sites.all[HOST].serve = lambda *_: "forbidden"

@@ -190,7 +190,8 @@ class _Review:
         if not self.untried:
             return False
         if site.served:
-            is_unsettled = was_sample and not self._is_served and len(self.opinions) < MAX_OPINIONS
+            is_credible = self._is_served or (case.outcome in site.confirmed and case.run == 1)
+            is_unsettled = was_sample and not is_credible and len(self.opinions) < MAX_OPINIONS
             return is_unsettled or site.is_doubtful(case, now=self._tx.now)
         return self._is_too_final(case)
 
