@@ -168,7 +168,7 @@ def test_a_broken_selector_keeps_the_file_until_the_run_is_accepted(swarm: Swarm
     assert swarm(*shlex.split(result.err.rpartition("anyway: swarm")[2])).code == 0
     assert Path("shop.csv").read_text().count("gone") == 12
     result = swarm(*command[:-2])
-    assert (result.code, result.rows) == (0, []), result.err
+    assert (result.code, result.rows, "bad run" in result.err) == (4, [], False), result.err
 
 
 def test_a_field_that_vanishes_from_a_small_site_warns_until_accepted(swarm: Swarm, shop: Shop) -> None:

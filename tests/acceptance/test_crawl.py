@@ -168,10 +168,10 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     urls = [f"{site}/item/{number}" for number in (1, 2, 3)]
 
     submitted = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
-    assert submitted.wait(TEST_TIMEOUT_S) == 0
+    assert submitted.wait(TEST_TIMEOUT_S) == 4
     job = submitted.out.read_text().strip()
     results = scene.start("results", ["swarm", "results", job, "--failed"], env=env)
-    assert results.wait(TEST_TIMEOUT_S) == 0
+    assert results.wait(TEST_TIMEOUT_S) == 4
     assert results.out.read_text().count("address_refused") == 3  # private addresses are blocked by default
     assert "pass --allow-private to crawl" in submitted.log.read_text()
     options = ["-e", "title=h1::text", "--allow-private", "on", "--rate", "0"]

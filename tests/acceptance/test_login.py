@@ -4,6 +4,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from harness.crawls import read_incomplete
 from harness.scene import Scene
 from harness.sites import open_site, redirect, reply
 from swarm import crawl
@@ -99,7 +100,7 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     assert not [path for path in files for secret in (b"s3cret", b"hunter2") if secret in path.read_bytes()]
 
 
-def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, caplog, monkeypatch):
+def test_unverified_login_is_a_gap_in_every_interface(scene: Scene, capsys, caplog, monkeypatch):
     root = scene.root(*LOCAL, "--host-rate", "0")
     scene.worker(root, *LOCAL, name="alice", link=root.url)
     for name, value in {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}.items():
@@ -109,8 +110,8 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
     with open_site(login_sites.Shop(failure="silence")) as site, Client(root.url, root.operator_key) as client:
         url, login = f"{site.url}/prices", f"{site.url}/login"
         options = (url, "-e", "price=.price::text", "--login", login, "--login-field", f"@{scene.directory}/login.env")
-        for command in (("crawl", "--strict"), ("submit", "--wait"), ("try", "--allow-private")):
-            assert run_command(cli, (command[0], *options, *command[1:]), program="swarm") == 0
+        for command, code in ((("crawl",), 4), (("submit", "--wait"), 4), (("try", "--allow-private"), 0)):
+            assert run_command(cli, (command[0], *options, *command[1:]), program="swarm") == code
             errors = capsys.readouterr().err
             assert "--login-field pw: the value is sent as written, with its quotes" in errors
             assert "the login could not be verified" in errors
@@ -120,14 +121,17 @@ def test_unverified_login_is_a_notice_in_every_interface(scene: Scene, capsys, c
 
         for password, price, is_unverified in (("hunter2", "8.00", False), ("guess", "10.00", True)):
             request = {"login": {"url": login, "fields": {"user": "ada", "pw": password}}}
-            assert [row["price"] for row in crawl(url, client=client, request=request, price=".price::text")] == [price]
+            rows = crawl(url, client=client, request=request, price=".price::text")
+            assert [row["price"] for row in (read_incomplete(rows) if is_unverified else rows)] == [price]
             assert ('request["login"]["check"]' in caplog.text) == is_unverified
 
     for club, verdict in ((Club(expires_at=2), "Complete."), (Club(cached=(2,)), "had the guests' link to log in")):
         with open_site(club) as site:
             options = ("--login", f"{site.url}/login", "--login-field", "user=ada", "--login-field", "pw=hunter2")
             options += ("--login-check", ".me", "--next", "a.next", "-e", "price=.price::text", "-e", "name=h1::text")
-            assert run_command(cli, ("crawl", f"{site.url}/p/0", *options), program="swarm") == 0
+            assert run_command(cli, ("crawl", f"{site.url}/p/0", *options), program="swarm") == (
+                4 if club.cached else 0
+            )
         output, errors = capsys.readouterr()
         assert output.count("8.00") == club.size - len(club.cached)
         assert verdict in errors

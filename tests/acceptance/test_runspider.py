@@ -98,7 +98,7 @@ def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(root: 
         plain = [sys.executable, "-m", "scrapy", "runspider", *arguments, str(tmp_path / "plain.jsonl")]
         subprocess.run(plain, check=True, capture_output=True, cwd=tmp_path)
         site.requests.clear()
-        arguments += [str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1", "--strict"]
+        arguments += [str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"]
         log = finish(start(root, tmp_path, *arguments), code=4)
 
     assert read_items(tmp_path / "swarm.jsonl") == read_items(tmp_path / "plain.jsonl")
@@ -108,7 +108,7 @@ def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(root: 
     assert "USER_AGENT is overruled" in log
     assert "the Sec-Fetch-Mode header is not sent" in log
     assert "2 requests failed: bad_request" in log
-    assert f"1 request failed: connect, such as {site.url}/hangs-up" in log
+    assert re.search(rf"1 request failed: connect\s+such as {site.url}/hangs-up", log)
 
     with Client(root.url, root.operator_key) as client:
         job = next(client.jobs())
@@ -140,7 +140,7 @@ def test_proxies_are_used_as_in_plain_scrapy_and_their_passwords_stay_out_of_ite
         plain = [sys.executable, "-m", "scrapy", "runspider", *arguments, str(tmp_path / "plain.jsonl")]
         subprocess.run(plain, check=True, capture_output=True, cwd=tmp_path)
         monkeypatch.setenv("http_proxy", proxy.url)
-        log = finish(start(root, tmp_path, *arguments, str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"))
+        log = finish(start(root, tmp_path, *arguments, str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"), code=4)
 
     items = {item.pop("path"): item for item in read_items(tmp_path / "swarm.jsonl")}
     assert items["accent"] == {"proxy": proxy.url, "body": "u:thé".encode("latin-1").hex()}
@@ -150,7 +150,7 @@ def test_proxies_are_used_as_in_plain_scrapy_and_their_passwords_stay_out_of_ite
     assert len(items) == 5
     assert "hunter2" not in log
     assert [log.count(f"meta['{key}'] is overruled") for key in ("download_maxsize", "verbatim_url")] == [1, 1]
-    assert re.search("1 request failed: bad_request.*a proxy URL must be http://", log)
+    assert re.search(r"1 request failed: bad_request\s.*a proxy URL must be http://", log)
 
 
 @contextlib.contextmanager
