@@ -22,9 +22,9 @@ from swarm.crawler.jobs.crawls import build_new_crawl, build_submission
 from swarm.crawler.jobs.definition import JobDefinition
 from swarm.crawler.jobs.resume import ResumeFile, compute_key
 from swarm.crawler.reports.decisions import crawl_exit_code
-from swarm.crawler.reports.spiders import report_spider
 from swarm.crawler.spiders.bridge import Bridge, Finish, Totals, read_messages
 from swarm.crawler.spiders.process import find_project, find_python, start_spider
+from swarm.crawler.spiders.report import report_spider
 from swarm.crawler.spiders.state import RunState
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.job_costs import PaidJob
