@@ -24,6 +24,8 @@ PRODUCTS = 80
 FIELDS = ("-e", "title=h1::text", "-e", "price=.price::text", "--require", "price")
 #: Without a rate limit, a crawl could finish before the test interrupts it.
 SLOWLY = ("--rate", "20")
+#: The exit code of a crawl of the whole shop. Nothing proves that the rest of its endless calendar has no rows.
+CALENDAR_SKIPPED = 4
 
 
 def _shop(scene: Scene, *args: str, products: int = PRODUCTS) -> tuple[str, Path]:
@@ -56,7 +58,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     assert log.read_text().count("/product/") <= requests + 1  # another command does not resume the paused crawl
 
     second = _crawl(scene, "second", url, "-o", str(table))
-    assert second.wait(TEST_TIMEOUT_S) == 0
+    assert second.wait(TEST_TIMEOUT_S) == CALENDAR_SKIPPED
     output = second.log.read_text()
     assert "resuming the crawl" in output
     with table.open(newline="") as file:
@@ -93,7 +95,7 @@ def test_killed_crawl_resumes_only_with_same_command(scene: Scene) -> None:
     assert log.read_text().count("/product/") < PRODUCTS
 
     second = _crawl(scene, "second", url, "-o", str(table))
-    assert second.wait(TEST_TIMEOUT_S) == 0
+    assert second.wait(TEST_TIMEOUT_S) == CALENDAR_SKIPPED
     with table.open(newline="") as file:
         numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in csv.DictReader(file))
     assert numbers == list(range(1, PRODUCTS + 1))
@@ -105,7 +107,7 @@ def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> 
     def changes(name: str) -> tuple[dict[str, str], int]:
         table = scene.directory / f"{name}.csv"
         crawled = _crawl(scene, name, url, "--since", "last", "-o", str(table))
-        assert crawled.wait(TEST_TIMEOUT_S) == 0, crawled.tail()
+        assert crawled.wait(TEST_TIMEOUT_S) == CALENDAR_SKIPPED, crawled.tail()
         with table.open(newline="") as file:
             by_product = {row["title"].rsplit(" ", 1)[1]: row["_change"] for row in csv.DictReader(file)}
         summary = re.findall(r"(\d+) (new|changed|unchanged|gone)\b", crawled.log.read_text())
@@ -229,6 +231,7 @@ def test_python_api_crawls_and_resumes(scene: Scene) -> None:
 import shutil, anyio
 from swarm import acrawl, crawl
 here = dict(rate_per_s=0, concurrency=4, allow_private=True, require=["price"], price=".price::text", title="h1::text")
+here["options"] = {{"exclude": ["/calendar/*"]}}
 next(crawl("{url}/", resumable=True, **here))  # stop early, leaving the crawl unfinished
 print(len({{row["title"] for row in crawl("{url}/", resumable=True, **here)}}))
 shutil.copy("{log}", "{log}.1")
