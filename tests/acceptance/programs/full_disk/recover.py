@@ -30,7 +30,7 @@ here = str(Path(__file__).parent)
 
 def command(*arguments, program="swarm"):
     result = run(program, *arguments, env=environment)
-    assert result.returncode == 0, (arguments, result.stderr)
+    assert result.returncode == 0, f"{arguments}: {result.stderr}"
     return result.stdout
 
 
