@@ -19,7 +19,7 @@ from typing import Final
 import structlog
 
 from rendezvous.directory import RootDirectory
-from rendezvous.ledger.db.engine import open_plain_engine
+from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.migrate import migration_state
 from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.reader import LedgerReader
@@ -68,7 +68,7 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
     location = directory.ledger_location(settings.ledger)
     if disk := find_disk(location):
         disk.make_room()
-    engine = open_plain_engine(location, reading=True)
+    engine = open_reading_engine(location)
     try:
         reader = LedgerReader(engine)
         is_blank = directory.has_ledger and migration_state(engine).present is None
