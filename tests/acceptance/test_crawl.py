@@ -73,7 +73,7 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     job = output.partition("swarm results ")[2].partition("'")[0]
     parsed = scene.start("parse", ["swarm", "parse", job, "-e", "picture=img::attr(src)"], env=env)
-    assert parsed.wait(TEST_TIMEOUT_S) == 0
+    assert parsed.wait(TEST_TIMEOUT_S) == CALENDAR_SKIPPED
     assert parsed.out.read_text().count(f'"{url}/img/') == PRODUCTS
     assert Counter(log.read_text().split()) == requests  # parsing uses stored pages only
     again = sum(count - 1 for path, count in requests.items() if path not in ("/robots.txt", "/sitemap.xml"))
