@@ -113,19 +113,31 @@ class SiteEvidence:
     postponed: list[Case] = attrs.field(factory=list)
     #: The first content of each layout, or None once there has been another.
     _contents: dict[str, str | None] = attrs.field(factory=dict)
+    _linking_layouts: set[str] = attrs.field(factory=set)
     _cases: dict[int, dict[str, Case]] = attrs.field(factory=dict)
     _agreements: Counter[str] = attrs.field(factory=Counter)
 
     def add_look(self, look: Look) -> bool:
         """Record a page's look, and return whether the page is regular."""
+        if not look.content:
+            self._add_linking_page(look)
+            return True
         if look.key in self.job.refuted:
             return False
         if look.layout not in self._contents:
             _make_room(self._contents)
-        if look.content and self._contents.setdefault(look.layout, look.content) == look.content:
+        if self._contents.setdefault(look.layout, look.content) == look.content:
             return False
         self._contents[look.layout] = None
         return True
+
+    def _add_linking_page(self, look: Look) -> None:
+        """Learn the layout of a site's items. A bare home page or list, with a heading and links, is like a portal."""
+        if look.lacks_fields or len(self._contents) + len(self._linking_layouts) >= MAX_ENTRIES:
+            return
+        if look.layout in self._linking_layouts:
+            self._contents[look.layout] = None
+        self._linking_layouts.add(look.layout)
 
     def add_page(self, worker: int, *, granted_at: float, now: float) -> None:
         """Record a regular page, which ends the worker's runs."""

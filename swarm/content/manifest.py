@@ -110,7 +110,7 @@ class Look(Response, frozen=True):
 
     #: Shared by pages that begin with the same tags, or that redirect to the same other site.
     layout: Annotated[str, Meta(max_length=16)]
-    #: Shared by the copies of a notice. Empty for a page that leads on to the next one, as no notice does.
+    #: Shared by the copies of a notice. Empty for a page that leads to others on its site, as no notice does.
     content: Annotated[str, Meta(max_length=16)] = ""
     is_redirect: bool = False
     lacks_fields: bool = False
@@ -179,7 +179,7 @@ class UrlOutcome(Response, frozen=True):
     relayed: RelayedOutput | None = None
     #: Whether an HTML document has its ``</html>``. None for any other response, and in results stored before 0.7.0.
     has_closing_tag: bool | None = None
-    #: None if the page is evidently the site's own, and in results stored before 0.8.0.
+    #: None for a file, a sitemap or a request other than GET, and in results stored before 0.8.0.
     look: Look | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:

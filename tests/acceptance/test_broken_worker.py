@@ -126,9 +126,10 @@ def test_filtered_worker_gets_no_row_and_no_reward_accepted(scene: Scene, hardha
 
 @pytest.mark.exhaustive
 @pytest.mark.kubo
-@pytest.mark.parametrize("command", ["crawl", "submit"])
-def test_each_response_of_a_filter(scene: Scene, hardhat: Hardhat, command: str) -> None:
-    run_paid_jobs(scene, hardhat, [(command, serve_shop(scene, fault)) for fault in NETWORK_FAULTS.values()])
+@pytest.mark.parametrize("fault", NETWORK_FAULTS)
+def test_each_response_of_a_filter(scene: Scene, hardhat: Hardhat, fault: str) -> None:
+    jobs = [(command, serve_shop(scene, NETWORK_FAULTS[fault])) for command in ("crawl", "submit")]
+    run_paid_jobs(scene, hardhat, jobs)
 
 
 @pytest.mark.exhaustive

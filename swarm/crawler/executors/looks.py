@@ -34,7 +34,7 @@ def describe_look(
     links: Iterable[str] = (),
     steps: Sequence[Step] = (),
 ) -> Look | None:
-    """Return a page's look, or None if the page is evidently the site's or must not be requested again.
+    """Return a page's look, or None if it must not be requested again.
 
     Args:
         task: The page's task.
@@ -49,13 +49,11 @@ def describe_look(
     is_redirected = not is_same_site(page.url, page.final_url)
     if is_redirected:
         layout = page.final_url.split("/", 3)[2].encode()
-    elif _links_into_site(page, links):
-        return None
     else:
         tags = dict.fromkeys(_TAG.findall(page.body, 0, _LAYOUT_BYTES))
         layout = b"%d %d %d %b" % (page.status, bool(rows), bool(missing), b" ".join(tags))
-    if steps:
-        return Look(f"{zlib.crc32(layout):x}")
+    if steps or (not is_redirected and _links_into_site(page, links)):
+        return Look(f"{zlib.crc32(layout):x}", lacks_fields=bool(missing))
     content = rows or page.body
     if len(path := page.url.split("/", 3)[-1]) > 1:
         content = content.replace(f"/{path}".encode(), b"")

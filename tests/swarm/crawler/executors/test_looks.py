@@ -47,6 +47,6 @@ def test_only_another_site_counts_as_a_redirect(target, is_redirect):
 
 
 def test_page_that_links_into_its_site_or_was_posted_is_not_doubted():
-    assert look_at("/", "<h1>Shop</h1>", links=[f"{SHOP}/a", f"{SHOP}/b"]) is None
+    assert not look_at("/", "<h1>Shop</h1>", links=[f"{SHOP}/a", f"{SHOP}/b"]).content
     assert look_at("/", "<h1>Thanks</h1>", method="POST") is None
-    assert look_at("/", "<h1>Blocked</h1>", links=[f"{SHOP}/", "http://filter.test/a", "http://filter.test/b"])
+    assert look_at("/", "<h1>Blocked</h1>", links=[f"{SHOP}/", "http://filter.test/a", "http://filter.test/b"]).content
