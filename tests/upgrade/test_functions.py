@@ -73,7 +73,8 @@ def list_calls_run_by(root, job, version):
 
 
 def read_values(root, job):
-    rows = map(json.loads, root.scene.swarm("results", job).splitlines())
+    code = 0 if root.api.job(job)["done"] else 4  # a job stays open without its program
+    rows = map(json.loads, root.scene.swarm("results", job, code=code).splitlines())
     return {row["call"]: from_json(row["result"]) for row in rows}
 
 
