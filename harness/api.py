@@ -33,6 +33,7 @@ from rendezvous.directory import open_directory
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
+from rendezvous.wiring import new_trusted_invite
 from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
@@ -202,6 +203,12 @@ class ApiHarness:
             eth_key=eth_key,
             seed=seed,
         )
+
+    async def trusted_worker(self, name: str) -> Worker:
+        """Enrol a worker whose rows the root does not compare with its pages."""
+        secret, op = new_trusted_invite(expires_in_s=600)
+        await self.server.ledger.call(op)
+        return await self.worker(name, invite=secret)
 
     async def submit(self, caller: Caller, number: int = 1, **task: Any) -> list[str]:
         """Submit tasks, each for a different host so that rate limits do not delay them."""

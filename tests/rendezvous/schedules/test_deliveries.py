@@ -72,7 +72,7 @@ async def add(caller: Caller, location: object, name: str = "shop", **options: A
 
 async def run(api: ApiHarness, caller: Caller, title: str, name: str = "shop") -> str:
     job = (await caller.post(f"/v1/schedules/{name}/run")).data["job"]
-    assert await _complete_pages(api, await api.worker(f"worker-{job[-8:]}"), 1, [{"title": title}])
+    assert await _complete_pages(api, await api.trusted_worker(f"worker-{job[-8:]}"), 1, [{"title": title}])
     return job
 
 
@@ -246,7 +246,7 @@ async def test_flawed_run_is_reported(
     stage: ApiHarness, exports: Path, monkeypatch: pytest.MonkeyPatch, flaw: str, summary: str
 ) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(exports.parent))
-    alice = await stage.worker("alice")
+    alice = await stage.trusted_worker("alice")
     await _submit(stage.operator, 10)
     await _complete_pages(stage, alice, 10, GOOD)
     job = await _submit(stage.operator, 10)

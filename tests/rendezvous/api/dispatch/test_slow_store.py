@@ -74,7 +74,7 @@ async def test_hung_kubo_delays_only_the_result(tmp_path: Path, kubo: Kubo, is_u
 async def test_page_whose_baseline_was_delayed_needs_a_new_grant(tmp_path: Path, kubo: Kubo) -> None:
     fields, urls = {"name": "h1::text"}, ["https://shop.example/tea"]
     async with running_api(tmp_path, ipfs=kubo.multiaddr) as api:
-        alice = await api.worker("alice")
+        alice = await api.trusted_worker("alice")
         await submit(api, fields, urls)
         first = await alice.poll(hello=build_hello(CURRENT), want=1)
         await complete(api, alice, first["grants"], CURRENT, lambda _: {"name": "Tea"})

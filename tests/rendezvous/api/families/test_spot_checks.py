@@ -18,7 +18,6 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.policy.spot_checks import MAX_FAILED_CHECKS, MAX_FETCHES, PROVEN_AFTER, REFETCH_UNTIL
 from rendezvous.store.manifests import load_manifest
-from rendezvous.wiring import new_trusted_invite
 from swarm import __version__
 from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -473,9 +472,7 @@ async def fetch(api: ApiHarness, worker: Worker, *, is_blocked: bool = False) ->
 
 
 async def add_trusted(api: ApiHarness, name: str) -> Worker:
-    secret, op = new_trusted_invite(expires_in_s=60)
-    await api.server.ledger.call(op)
-    await api.worker(name, invite=secret)
+    await api.trusted_worker(name)
     return await scraper(api, name)
 
 

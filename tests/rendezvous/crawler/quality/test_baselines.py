@@ -64,7 +64,7 @@ async def test_what_an_upgrade_no_longer_reads_is_not_a_loss(
         return {"price": "$4", "note": ""}
 
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as api:
-        worker = await api.worker("alice")
+        worker = await api.trusted_worker("alice")
         for executor, row_of in ((version, lambda _: {"price": "$", "note": "Sold out"}), (CURRENT, read_now)):
             job = await submit(api, fields, URLS)
             grants = (await worker.poll(want=100, free=100, hello=build_hello(executor)))["grants"]
@@ -79,7 +79,7 @@ async def test_an_assigned_worker_gets_the_baseline_as_it_would_read_it(
     tmp_path: Path, version: str, price: str
 ) -> None:
     async with running_api(tmp_path, mode="assign", host_rate=0.0) as api:
-        alice, bob = await api.worker("alice"), await api.worker("bob")
+        alice, bob = await api.trusted_worker("alice"), await api.trusted_worker("bob")
         async with open_session(api, alice) as session:
             await session.poll(hello=build_hello(OLDER))
             first = await submit(api, PRICE, URLS[:1])
@@ -106,7 +106,7 @@ async def test_a_run_has_the_model_of_a_baseline_with_the_same_page_type(
     tmp_path: Path, earlier: dict[str, str], expected: str | None
 ) -> None:
     async with running_api(tmp_path, host_rate=0.0) as api:
-        worker = await api.worker("alice")
+        worker = await api.trusted_worker("alice")
         rules: dict[str, Any] = {"start": URLS[:1]}
         for spec in (earlier, {"each": "auto:article", "templates": "cd"}):
             task = {"kind": KIND, "urls": URLS[:1], "spec": {"extract": {"_": "auto:_"}, **spec}}
@@ -124,7 +124,7 @@ async def test_fields_are_compared_with_the_last_run_of_the_same_page_type(tmp_p
     runs = [("auto:article", "Tea"), ("auto:list", None), ("auto:article", None)]
     jobs, views = [], []
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as api:
-        worker = await api.worker("alice")
+        worker = await api.trusted_worker("alice")
         for each, title in runs:
             spec = {"extract": {"title": "auto:title", "text": "auto:text"}, "each": each}
             tasks = [{"kind": KIND, "urls": [url], "spec": spec} for url in urls]

@@ -83,7 +83,7 @@ async def _wait_for_alerts(harness: ApiHarness) -> Any:
 @pytest.mark.slow
 async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = await _submit(carol, 200)
         await _complete_pages(harness, alice, 60, GOOD)
         assert "warnings" not in await _fields(carol, job)
@@ -113,12 +113,12 @@ async def test_broken_field_raises_warning_with_pages_and_repair_command(tmp_pat
 @pytest.mark.slow
 async def test_run_is_compared_with_last_good_run_across_restart(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         first = await _submit(carol, 60)
         await _complete_pages(harness, alice, 60, GOOD)
         await _fields(carol, first)
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("bob"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("bob"), await harness.requester("carol")
         second = await _submit(carol, 60)
         await _complete_pages(harness, alice, 14, BROKEN)
         stats = await _fields(carol, second)
@@ -144,7 +144,7 @@ async def test_run_is_compared_with_last_good_run_across_restart(tmp_path: Path)
 @pytest.mark.slow
 async def test_every_run_warns_until_field_returns(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         for rows in (GOOD, BROKEN, BROKEN, BROKEN, GOOD):
             job = await _submit(carol, 38)
             await _complete_pages(harness, alice, 38, rows)
@@ -155,7 +155,7 @@ async def test_every_run_warns_until_field_returns(tmp_path: Path) -> None:
 
 async def test_type_change_raises_warning(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = await _submit(carol, 150)
         await _complete_pages(harness, alice, 60, GOOD)
         await _complete_pages(harness, alice, 45, [{"title": "Tea", "price": "Ask us for a price"}])
@@ -166,7 +166,7 @@ async def test_type_change_raises_warning(tmp_path: Path) -> None:
 
 async def test_changed_selector_warns_only_if_field_is_missing(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         first = await _submit(carol, 60)
         await _complete_pages(harness, alice, 60, GOOD)
         await _fields(carol, first)
@@ -177,7 +177,7 @@ async def test_changed_selector_warns_only_if_field_is_missing(tmp_path: Path) -
 
 async def test_missing_required_field_raises_warning(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "require": ["title", "price"]})
         await _complete_pages(harness, alice, 60, GOOD)
         assert "warnings" not in await _fields(carol, job)  # let the guard catch up; it samples above 100 pages
@@ -199,7 +199,7 @@ async def test_missing_required_field_raises_warning(tmp_path: Path) -> None:
 
 async def test_optional_field_warns_alongside_required_field(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "require": ["title"]})
         await _complete_pages(harness, alice, 60, GOOD)
         await _complete_pages(harness, alice, 45, BROKEN)
@@ -208,7 +208,7 @@ async def test_optional_field_warns_alongside_required_field(tmp_path: Path) -> 
 
 async def test_missing_rows_suggest_new_row_selector(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = await _submit(carol, 120, spec={**SPEC, "each": ".tea"})
         await _complete_pages(harness, alice, 60, GOOD * 3)
         await _complete_pages(harness, alice, 45, [])
@@ -222,7 +222,7 @@ async def test_missing_rows_suggest_new_row_selector(tmp_path: Path) -> None:
 async def test_on_drop_pause_holds_job_until_owner_resolves_warning(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol, dave = (
-            await harness.worker("alice"),
+            await harness.trusted_worker("alice"),
             await harness.requester("carol"),
             await harness.requester("dave"),
         )
@@ -259,7 +259,7 @@ def test_dashboard_shows_fields_and_escapes_values() -> None:
 async def test_recheck_distinguishes_other_category_from_layout_change(tmp_path: Path) -> None:
     both = msgspec.structs.replace(SCRAPER, kinds={"scrape": "1", "crawl-page": "1"})
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         done = partial(_complete_pages, harness, alice, hello=both)
         job = await _submit(carol, 80)
         await done(60, GOOD)
@@ -293,7 +293,7 @@ async def test_list_pages_are_checked_although_detail_pages_outnumber_them(tmp_p
         for number in range(8)
     ]
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
-        alice, carol = await harness.worker("alice"), await harness.requester("carol")
+        alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         job = (await carol.post("/v1/tasks", {"tasks": tasks})).data["job"]
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(guard_module, "MAX_PAGES_PER_JOB", 4)
