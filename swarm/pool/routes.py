@@ -104,7 +104,7 @@ class Route:
             except MalformedInput as exc:
                 message = f"the result cannot be read: {escape_line(str(exc))}"
                 error = TaskError(self.name, result.task, UNREADABLE, message)
-        if not self.accepts_gaps and (gap := self._find_gap_error(result)):
+        if not self.accepts_gaps and (gap := self.find_gap_error(result)):
             gap.__cause__ = error
             fail(future, gap)
         elif error is not None:
@@ -122,7 +122,7 @@ class Route:
     def check_refusals(self, _codes: Container[str], _message: str, /) -> None:
         """Raise ``ConfigurationError`` if a call that workers refuse for these reasons will never run."""
 
-    def _find_gap_error(self, result: Result) -> GapError | None:
+    def find_gap_error(self, result: Result) -> GapError | None:
         if differences := decode_report(result.report).differences:
             return build_gap_error(*self._describe_stamps(result), differences)
         if result.manifest is not None and any(Undone.FILE in one.undone for one in result.manifest.outcomes):

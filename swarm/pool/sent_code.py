@@ -72,11 +72,11 @@ class SentRoute(Route):
             )
         return f"No worker accepts your code, so {self.name}() is waiting. To start one, run:\n  {command}"
 
-    def _find_gap_error(self, result: Result) -> GapError | None:
+    def find_gap_error(self, result: Result) -> GapError | None:
         from swarm.code.differences import compare_without_code  # other pools need none of their imports
         from swarm.pool.bundles import read_environment
 
-        if (error := super()._find_gap_error(result)) or (report := read_environment(result)) is None:
+        if (error := super().find_gap_error(result)) or (report := read_environment(result)) is None:
             return error
         if self.bundle is None or self.code is None:
             differences = compare_without_code(report.observations)

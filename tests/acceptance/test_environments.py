@@ -26,6 +26,10 @@ if __name__ == "__main__":
         show([pool.submit(f) for _ in range(3)])
     if "attach" in sys.argv:
         show(swarm.Pool(accept_gaps="accept" in sys.argv).attach(pool.job))
+    if "export" in sys.argv:
+        import os, subprocess
+        command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job]
+        print(subprocess.run(command, stdout=subprocess.DEVNULL).returncode)
 """
 GAPS = str(["GapError"] * 3)
 LOOKUPS = """
@@ -120,10 +124,11 @@ def test_a_missed_file_fails_every_call_until_it_is_sent_or_the_gap_is_accepted(
         @functools.cache
         def f(): return int(open("rates.json").read()) if os.path.exists("rates.json") else 10
     """
-    output, error = run(lab, tmp_path, source, "attach")
-    assert output == f"{GAPS}\n{GAPS}"
+    output, error = run(lab, tmp_path, source, "attach", "export")
+    assert output == f"{GAPS}\n{GAPS}\n4"
+    assert "3 calls lacked something that this machine has" in error
     assert error.startswith("Name the files in include=[...]")
-    assert run(lab, tmp_path, source, tmp_path / "rates.json") == ("[12, 12, 12]", "")
+    assert run(lab, tmp_path, source, tmp_path / "rates.json", "export") == ("[12, 12, 12]\n0", "")
     assert run(lab, tmp_path, source, "accept", "attach") == ("[10, 10, 10]\n[10, 10, 10]", "")
 
 

@@ -264,8 +264,10 @@ def _open_updated_table(target: Target, job: str, rows: _RowFilter) -> Iterator[
 
 
 def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, result: Result, *, by_url: bool) -> None:
-    """Save a result's bodies, or print why it is unreadable."""
+    """Count a call's gap, and save a result's bodies or print why it is unreadable."""
     task = f"task {result.task} ({result.subject})"
+    if result.manifest is not None and not result.urls:
+        _count_gap(builder, result)
     if result.problem is not None:
         print_notice(f"error: {task}: {result.problem}; omitted from the output")
     elif bodies and result.cid is not None and result.reason not in DISCARDED:
@@ -274,6 +276,14 @@ def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, r
         except (PeerError, ApiError) as exc:  # an unreachable root or a full disk aborts the export instead
             print_notice(f"error: {task}: cannot save the body: {exc}")
             builder.count(catalog.UNSAVED_BODIES, result.subject)
+
+
+def _count_gap(builder: ReportBuilder, result: Result) -> None:
+    from swarm.pool.sent_code import SentRoute  # only jobs of calls need the pools
+
+    if error := SentRoute(name="function", is_task=False).find_gap_error(result):
+        cause = str(error).partition("function()")[2]
+        builder.count(catalog.CALLS_WITH_GAPS, " ".join([f"{result.subject}, which", *cause.split()]))
 
 
 def _print_rows(

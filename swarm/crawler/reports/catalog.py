@@ -115,6 +115,12 @@ UNCHECKED: Final = _doubt(
 UNINSPECTED: Final = _doubt(
     "uninspected", "{count} could not be checked for scripts", "check the page's rows with `swarm try`"
 )
+CALLS_WITH_GAPS: Final = _gap(
+    "calls_with_gaps",
+    "{count} lacked something that this machine has, or left an output on a worker",
+    "correct the program and run it again, or use `--accept`",
+    "call",
+)
 UNCONFIRMED_CALLS: Final = _doubt(
     UNCONFIRMED,
     "{count} accepted without the spot check that was due",
