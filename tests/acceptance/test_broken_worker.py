@@ -121,7 +121,8 @@ def test_filtered_worker_gets_no_row_and_no_reward_accepted(scene: Scene, hardha
 
     until(lambda: json.loads((carol.data / "status.json").read_text()).get("faults"), "the worker's status")
     status = " ".join(run("swarm-worker", "status", "--data", str(carol.data)).stdout.split())
-    assert f"this worker gets no pages of 127.0.0.1:{jobs[0][1].port}: it got the same page" in status
+    assert f"this worker gets no pages of 127.0.0.1:{jobs[0][1].port}: carol got the same page" in status
+    assert "carol got the error http_4xx" in " ".join(scene.swarm("status").split())
 
 
 @pytest.mark.exhaustive

@@ -59,7 +59,7 @@ def test_worker_behind_a_firewall_fails_no_page_and_loses_its_turns_on_that_site
         assert fleet.completed == 60
         assert count_outcomes(fleet)["completed", 1] >= 57  # at first, nobody is known to reach the site
         assert count_grants(fleet, tasks, alice) <= 9
-        why = f"it got the error {reason} for URLs that other workers could fetch"
+        why = f"{alice.ref.address} got the error {reason} for URLs that other workers could fetch"
         assert list_quarantines(fleet) == [(f"{alice.ref.address}:{alice.ref.instance} on {HOST}", why)]
 
         elsewhere = fleet.submit([OTHER] * 12)

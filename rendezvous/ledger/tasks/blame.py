@@ -435,7 +435,8 @@ def _quarantine(tx: Transaction, case: Case, row: TaskRow) -> str | None:
     if record.is_quarantined(tx.now):
         return None
     outcome = "the same page" if is_look_key(case.outcome) else f"the error {case.outcome}"
-    why = f"it got {outcome} for URLs that other workers could fetch"
+    finding = f"got {outcome} for URLs that other workers could fetch"
+    why = to_line(f"{case.name} {finding}")
     record = start_quarantine(record, for_s=compute_quarantine_s(record.quarantines), by=POLICY, why=why, now=tx.now)
     tx.rule_cache.save_record(case.worker, row.host, record)
     tx.next(QUARANTINE)
@@ -443,4 +444,4 @@ def _quarantine(tx: Transaction, case: Case, row: TaskRow) -> str | None:
     log_action(
         tx, who=POLICY, action="quarantined", subject=f"{ref.address}:{ref.instance} on {row.host_name}", why=why
     )
-    return why
+    return f"it {finding}"

@@ -254,9 +254,7 @@ ENDED_EARLY: Final = _doubt(
 )
 
 DUPLICATES: Final = _note("duplicate", "{count} dropped", "override: `--disable-guard duplicates`", "duplicate page")
-EXCLUDED_WORKERS: Final = _note(
-    "excluded_worker", "{statement}", "its pages were fetched again; ask its owner to check its network and its limits"
-)
+EXCLUDED_WORKERS: Final = _note("excluded_worker", "{statement}", "ask its owner to check its network and limits")
 OUT_OF_SCOPE: Final = _note("out_of_scope", "{count} dropped: redirected to a URL that --scope or --exclude rejects")
 NOT_DOWNLOADED: Final = _note(
     "not_downloaded", "{count} not downloaded: the selectors cannot read the content type", noun="file"
