@@ -116,7 +116,9 @@ class SpaceGuard:
 
     async def _measure(self) -> Capacity | None:
         """Return the capacity of the store or of the ledger's disk, whichever has less space left."""
-        capacities = [await self._store.capacity(), self._ledger.disk and self._ledger.disk.measure()]
+        capacities = [await self._store.capacity()]
+        if self._ledger.disk is not None:
+            capacities.append(self._ledger.disk.measure())
         return min(filter(None, capacities), key=lambda capacity: capacity.free_bytes, default=None)
 
     def _describe_shortage(self) -> str:
