@@ -249,7 +249,8 @@ class SiteEvidence:
         if case.refutations < MIN_REFUTATIONS or run < (MIN_RUN_IF_PROVEN if is_proven else MIN_RUN):
             return False
         usual = self._count_elsewhere(case) + case.earlier + 1
-        return (usual / (self.pages + usual)) ** run < CONCLUSIVE
+        is_alone = usual == 1 and not is_proven  # it has had nothing else, and nobody else has had this
+        return (usual / (self.pages + usual)) ** run < (UNLIKELY if is_alone and run > MIN_RUN else CONCLUSIVE)
 
     def _count_elsewhere(self, case: Case) -> int:
         """Count the case's outcome among the other workers, except those that may have the same fault."""

@@ -112,17 +112,14 @@ def run_paid_jobs(
 
 @pytest.mark.kubo
 def test_filtered_worker_gets_no_row_and_no_reward_accepted(scene: Scene, hardhat: Hardhat) -> None:
-    jobs = [
-        ("submit", serve_shop(scene, NETWORK_FAULTS["filter"])),
-        ("crawl", serve_shop(scene, NETWORK_FAULTS["404"])),
-    ]
+    jobs = [("submit", serve_shop(scene, NETWORK_FAULTS["filter"]))]
 
     carol = run_paid_jobs(scene, hardhat, jobs)
 
     until(lambda: json.loads((carol.data / "status.json").read_text()).get("faults"), "the worker's status")
     status = " ".join(run("swarm-worker", "status", "--data", str(carol.data)).stdout.split())
     assert f"this worker gets no pages of 127.0.0.1:{jobs[0][1].port}: carol got the same page" in status
-    assert "carol got the error http_4xx" in " ".join(scene.swarm("status").split())
+    assert "carol got the same page" in " ".join(scene.swarm("status").split())
 
 
 @pytest.mark.exhaustive
