@@ -105,6 +105,8 @@ class _ParserRecord:
 
     #: The results since the last difference. Unchecked ones count too, because the root pays for every check.
     streak: int = 0
+    #: The results that were checked and accepted. A worker's pages beyond this number were not all checked.
+    checked: int = 0
     has_unchecked: bool = False
 
 
@@ -213,7 +215,8 @@ class SpotChecks:
             return difference
         record.streak = 0 if difference.description or difference.is_amended else record.streak + 1
         if difference.description:
-            return _refute(item, difference, worker.address, follows_unchecked=record.has_unchecked)
+            return _refute(item, difference, worker.address, checked=0 if record.has_unchecked else record.checked)
+        record.checked += 1
         return item
 
     async def _check_pages(
@@ -259,7 +262,7 @@ class SpotChecks:
         if isinstance(difference, Refusal):
             return difference
         if difference is not None and difference.description:
-            item = _refute(item, difference, worker, follows_unchecked=passed > REFETCH_UNTIL)
+            item = _refute(item, difference, worker, checked=0 if passed > REFETCH_UNTIL else None)
             if not difference.may_be_misread:
                 return item
             return mark_misread(item, task, rows, worker=worker, others=await self._find_other_workers(task))
@@ -432,7 +435,7 @@ class SpotChecks:
         return response is None or response[0].get("mentions", True)
 
 
-def _refute(item: DoneItem, difference: Difference, worker: Address, *, follows_unchecked: bool) -> DoneItem:
+def _refute(item: DoneItem, difference: Difference, worker: Address, *, checked: int | None) -> DoneItem:
     """Mark a result as rejected, and drop its links, which may be fabricated too."""
     details = {"why": difference.description, "may_be_misread": difference.may_be_misread}
     log.warning("result_refuted", task_id=item.task, worker=worker, result=item.cid, **details)
@@ -440,7 +443,7 @@ def _refute(item: DoneItem, difference: Difference, worker: Address, *, follows_
         item,
         refuted=difference.description,
         may_be_misread=difference.may_be_misread or difference.is_excused,
-        follows_unchecked=follows_unchecked and not difference.is_excused,
+        checked_pages=None if difference.is_excused else checked,
         links=None,
     )
 

@@ -210,8 +210,8 @@ class DoneItem(Value, frozen=True, kw_only=True):
     refuted: str | None = None
     #: The mismatched values appear elsewhere on the page, so the worker may have a different parser version.
     may_be_misread: bool = False
-    #: The mismatch casts doubt on earlier results of the worker, which were accepted without a check.
-    follows_unchecked: bool = False
+    #: The mismatch casts doubt on the worker's earlier pages in the job, if there are more than this number.
+    checked_pages: int | None = None
     #: The extracted fields (``rendezvous.policy.spot_checks.View``), if a second worker must confirm the result.
     waits: dict[str, str] | None = None
     #: The fences of the grants whose results agreed, and of those that were outvoted.

@@ -241,7 +241,8 @@ def reject_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem
     Those were streamed and paid at once, so they cannot be taken back. The note makes them a gap in the job's verdict.
     """
     notes = dict(read_unchecked_pages(row.detail or ""))
-    if item.follows_unchecked and (count := tx.db.rows(COUNT_ACCEPTED, job=row.job, worker=worker.n)[0][0]):
+    count = tx.db.rows(COUNT_ACCEPTED, job=row.job, worker=worker.n)[0][0]
+    if item.checked_pages is not None and count > item.checked_pages:
         notes[worker.ref.address] = count
     refusal = reject_result(tx, worker, row, item.refuted or "", may_be_misread=item.may_be_misread)
     row.detail = add_unchecked_pages(row.detail, notes.items())

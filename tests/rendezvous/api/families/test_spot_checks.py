@@ -196,6 +196,17 @@ async def test_failed_sample_casts_doubt_on_the_unchecked_pages(tmp_path: Path, 
         assert await list_gaps(api, tasks[0]) == [("unchecked_rows", PROVEN_AFTER + 2)]
 
 
+async def test_failed_sample_casts_doubt_on_the_pages_before_a_restart(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as api:
+        tasks = await submit(api, 2, acceptance=None)
+        mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
+        await fetch(api, mallory)
+        api.server.checks._records.clear()  # only the root's memory has these
+        assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["error"]["code"] == "result_refuted"
+        assert await fetch(api, alice) == "completed"
+        assert await list_gaps(api, tasks[0]) == [("unchecked_rows", 1)]
+
+
 async def test_restarted_worker_is_checked_like_a_new_one(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, PROVEN_AFTER + 2, acceptance=None)
