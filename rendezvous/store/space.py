@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import MutableMapping
+from collections.abc import Iterable, MutableMapping
 from typing import Final
 
 import structlog
@@ -132,15 +132,14 @@ class SpaceGuard:
         pauses = await self._ledger.read(LedgerReader.list_space_pauses, brief=True)
         if not pauses and capacity.free_bytes >= headroom_bytes:
             return
-        jobs = await self._ledger.read(lambda reader: [*reader.running_jobs(MAX_PAGE_SIZE), *map(reader.job, pauses)])
-        sizes = {job.id: job.size_bytes or 0 for job in jobs if job is not None and not job.done}
+        sizes = await self._ledger.read(lambda reader: _measure_jobs(reader, pauses))
         largest_bytes = max(sizes.values(), default=0)
         for job in sizes.keys() | pauses.keys():
             size_bytes = sizes.get(job, 0)
             share = 1.0 if size_bytes == largest_bytes else RESERVE_SHARE
             min_free_bytes = min(size_bytes, share * headroom_bytes)
             if job not in pauses and capacity.free_bytes < min_free_bytes:
-                why = f"{self._describe_shortage()}, and this job's results take {format_bytes(size_bytes)}"
+                why = f"{self._describe_shortage()}, and this job takes {format_bytes(size_bytes)}"
                 await self._ledger.call(PauseForSpace(job=job, why=why))
             elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
                 await self._resume_if_fits(capacity, job, pauses[job])
@@ -151,3 +150,9 @@ class SpaceGuard:
         size_bytes = pause.awaited_bytes if self._ledger.now() < pause.since + AWAITED_S else 0
         if await has_room(self._ledger, capacity, job, size_bytes):
             await self._ledger.call(Resume(scope=Scope.JOB, name=job, who=THE_STORE, own_only=True))
+
+
+def _measure_jobs(reader: LedgerReader, paused: Iterable[JobId]) -> dict[JobId, int]:
+    """Return the size of each unfinished job, with its tasks and inputs."""
+    jobs = [*reader.running_jobs(MAX_PAGE_SIZE), *map(reader.job, paused)]
+    return {job.id: reader.measure_job(job.id) for job in jobs if job is not None and not job.done}
