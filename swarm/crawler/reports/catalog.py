@@ -118,7 +118,7 @@ UNINSPECTED: Final = _doubt(
 CALLS_WITH_GAPS: Final = _gap(
     "calls_with_gaps",
     "{count} lacked something that this machine has, or left an output on a worker",
-    "correct the program and run it again, or use `--accept`",
+    "run the program again without the gap, or use `swarm results {job} --accept`",
     "call",
 )
 UNCONFIRMED_CALLS: Final = _doubt(

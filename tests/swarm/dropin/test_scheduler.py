@@ -460,9 +460,8 @@ def test_a_later_group_fails_only_if_no_earlier_one_finishes_its_chunk(is_supers
     ],
 )
 def test_a_group_that_shares_objects_is_repeated_as_a_whole(monkeypatch, entries, refused, lane):
-    files = SimpleNamespace(
-        find_obstacle={refused: SILENT}.get, find_changed_input=ignore, find_held_input=ignore, apply=ignore
-    )
+    ignored = dict.fromkeys(["find_changed_input", "find_held_input", "find_lost_output", "apply"], ignore)
+    files = SimpleNamespace(find_obstacle={refused: SILENT}.get, **ignored)
     monkeypatch.setattr(Outcomes, "_files", property(lambda _: files, ignore), raising=False)
     monkeypatch.setattr(Route, "_unpack", lambda *_: "workers")
     scheduler, tasks, _ = schedule(0)
