@@ -29,7 +29,9 @@ _NESTED_DOCUMENTS: Final = "iframe[srcdoc], template[shadowrootmode]"
 _TEXT_AFTER_COMMENT: Final = re.compile(r"-->\s*+[^<]")
 
 
-def assemble_document(tree: LexborHTMLParser, source: str, *, keeps_templates: bool = False) -> bool:
+def assemble_document(
+    tree: LexborHTMLParser, source: str, *, keeps_templates: bool = False, inserts_frames: bool = True
+) -> bool:
     """Put streamed content, inline frames and shadow trees in place, and return whether the tree may have changed."""
     if not _TEMPLATE_OR_FRAME.search(source):
         return False
@@ -40,8 +42,9 @@ def assemble_document(tree: LexborHTMLParser, source: str, *, keeps_templates: b
     pending = tree.css(_NESTED_DOCUMENTS)
     for element in pending:  # the list grows by what each element contains
         if element.tag == "iframe":
-            pending += _insert_frame(element, tree)
-            has_changed = True
+            if inserts_frames:
+                pending += _insert_frame(element, tree)
+                has_changed = True
         elif not keeps_templates and (host := _find_host(element)) is not None:
             content = element.template_fragments()[0]
             pending += content.css(_NESTED_DOCUMENTS)

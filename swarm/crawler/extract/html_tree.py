@@ -3,7 +3,7 @@
 lexbor builds the tree according to the HTML Standard and evaluates CSS. For XPath, the tree is copied to libxml2.
 Copying takes four times as long as parsing, so it is done on demand and once per page.
 
-Streamed content, shadow trees and inline frames are in place, and divided text is joined: see ``document``.
+Streamed content and shadow trees are in place, and divided text is joined: see ``document``.
 
 The tree adapts to the selector, so that selectors written for other parsers still match:
 
@@ -83,6 +83,13 @@ class HtmlPage:
         """Return the elements that match a trusted CSS selector."""
         return self._document.css(adapt_css(css))
 
+    def elements_with_frames(self, css: str) -> Iterator[LexborNode]:
+        """Yield the page's ``elements``, and then those of its inline frames."""
+        pages = [self]
+        for page in pages:  # the list grows by nested frames
+            yield from page.elements(css)
+            pages += [HtmlPage(frame.attributes["srcdoc"] or "") for frame in page.elements("iframe[srcdoc]")]
+
     def context_of(self, element: LexborNode) -> HtmlRow:
         """Return a row for one of the results of ``elements``."""
         return HtmlRow(self._tree(_BASE), element, None)
@@ -138,7 +145,7 @@ class _Tree:
         self.has_templates = variant.has_templates
         self.lexbor = LexborHTMLParser(marked.encode("utf-8", "replace"), scripting=variant.has_whole_head)
         _remove_doctype(self.lexbor)
-        assemble_document(self.lexbor, text, keeps_templates=variant.has_templates)
+        assemble_document(self.lexbor, text, keeps_templates=variant.has_templates, inserts_frames=False)
         if not variant.has_divided_text and may_have_divided_text(text):
             join_divided_text(self.lexbor)
         if removes_tbody:

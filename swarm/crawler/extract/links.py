@@ -230,7 +230,7 @@ def _resolve(base: str, href: str | None, *, keep_route: bool = False) -> str | 
 def _html_references(
     page: HtmlPage, encoding: Callable[[], str], nofollow: bool, finds_actions: bool
 ) -> Iterator[_Reference]:
-    for node in page.elements(_LINKS):
+    for node in page.elements_with_frames(_LINKS):
         attributes = node.attributes
         rel = (attributes["rel"] or "").lower().split() if "rel" in attributes else ()
         is_feed = "alternate" in rel and _FEED_TYPE.match(attributes.get("type") or "") is not None

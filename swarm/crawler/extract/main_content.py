@@ -83,7 +83,9 @@ def parse_selection(fragment: str) -> LexborNode | None:
     """Return a parent of the HTML that a user selected, which keeps its navigation and hidden elements."""
     if _TABLE_PART.match(fragment):
         fragment = f"<table>{fragment}"
-    body = LexborHTMLParser(fragment.encode("utf-8", "replace")).body
+    tree = LexborHTMLParser(fragment.encode("utf-8", "replace"))
+    assemble_document(tree, fragment)
+    body = tree.body
     for element in reversed(body.css(NOT_TEXT)) if body else ():
         element.decompose()
     return body

@@ -41,9 +41,6 @@ def frame(document, attributes=""):
         (host("inert", "a", mode="other"), "a"),
         (host("inert", "a", tag="b"), "a"),
         (f"<template>{host('inert')}</template>a", "a"),
-        (frame(f"<title>no</title><p>a</p>{frame(host('b'))}") + "c", "a b c"),
-        (host(frame("a")), "a"),
-        (frame("no", "hidden") + "a", "a"),
     ],
 )
 def test_text_is_what_a_browser_shows(html, text):
@@ -71,8 +68,23 @@ def test_an_inline_frame_adds_its_content_but_not_its_metadata():
     page = f"<main><h1>Tea</h1>{frame(document)}<a href=next>Next</a>"
 
     assert f"Terms of [sale]({URL}sale)" in read(page, "markdown:")
-    assert list_links(page) == ["sale", "next"]
+    assert f"Terms of [sale]({URL}sale)" in read(page, "main markdown:")
+    assert list_links(page) == ["next", "sale"]
     assert read(page, "iframe::attr(srcdoc)") == document
+
+
+def test_selectors_do_not_match_inside_a_frame():
+    page = frame("<h1>Ad</h1>") + "<h1>Real</h1>"
+
+    assert [read(page, field) for field in ("h1::text", "//h1/text()", "h1::text all:")] == ["Real", "Real", ["Real"]]
+
+
+def test_nested_frames_have_markdown_and_links():
+    inner = frame(host("<a href=/b>b</a>"))
+    page = "<main>" + host(frame(f"<title>no</title><p>a</p>{inner}")) + frame("no", "hidden")
+
+    assert read(page, "markdown:") == f"a\n\n[b]({URL}b)"
+    assert list_links(page) == ["b"]
 
 
 def test_svg_links_are_found():
