@@ -1,8 +1,8 @@
 """The ``fetch`` executor, which stores response bodies.
 
 Every response is a result, including a 404 or 500, unless ``ok_status`` restricts the statuses. A 429 or a challenge
-page always fails, and a 403 fails unless ``ok_status`` lists it. In a job with a login, a page that stays hidden
-behind the login form fails too.
+page always fails, and a 403 fails unless ``ok_status`` lists it. A page that is cut off, or hidden behind a login
+form, fails too.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, store_page
-from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.each_url import PageSpec, each_url, store_page
+from swarm.crawler.executors.listed_pages import ListExecutor
 from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.render import read_page
 from swarm.crawler.parsing.parser import Parsed
@@ -31,7 +31,7 @@ class FetchSpec(PageSpec, frozen=True):
     ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
 
 
-class Fetch:
+class Fetch(ListExecutor):
     """The executor for ``fetch`` tasks."""
 
     version = "1"
@@ -51,9 +51,7 @@ class Fetch:
         ok_status = _ANY_BUT_BLOCKED if spec.ok_status is None else spec.ok_status
 
         async def process(capture: Capture) -> UrlOutcome:
-            check_status(capture, ok_status)
-            if task.request is not None and task.request.login is not None:
-                check_login(capture, task.request)
+            await self._check_page(task, capture, tools, ok_status)
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
             return await store_page(page, tools, {}, look=describe_look(task, page, b""))
 

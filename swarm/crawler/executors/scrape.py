@@ -13,9 +13,8 @@ from typing import Annotated, Any
 from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.executors.cut_pages import CutCheck
-from swarm.crawler.executors.each_url import PageSpec, check_status, each_url, prepare_accept, store_page
-from swarm.crawler.executors.login import check_login
+from swarm.crawler.executors.each_url import PageSpec, each_url, prepare_accept, store_page
+from swarm.crawler.executors.listed_pages import ListExecutor
 from swarm.crawler.executors.looks import describe_look
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.render import read_page
@@ -71,7 +70,7 @@ def check_fields(spec: ScrapeSpec) -> None:
         raise TaskFailed(Reason.BAD_SPEC, str(exc)) from exc
 
 
-class Scrape:
+class Scrape(ListExecutor):
     """The executor for ``scrape`` tasks."""
 
     version = VERSIONS["scrape"]
@@ -79,10 +78,6 @@ class Scrape:
     @cached_property
     def _notices(self) -> NoticeCheck:
         return NoticeCheck()
-
-    @cached_property
-    def _cuts(self) -> CutCheck:
-        return CutCheck()
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ScrapeSpec:
@@ -105,9 +100,7 @@ class Scrape:
             empty: set[str] = set()
 
             async def process(capture: Capture) -> UrlOutcome:
-                check_status(capture, spec.ok_status)
-                check_login(capture, task.request)
-                await self._cuts.check(task, capture, tools)
+                await self._check_page(task, capture, tools, spec.ok_status)
                 page, parsed = await read_page(
                     capture, spec, tools.renderer, parse, fields=spec.extract, each=spec.each
                 )

@@ -126,6 +126,22 @@ async def test_fetch_treats_403_as_a_block_unless_in_ok_status() -> None:
     assert execution.outcomes[0].status == 403
 
 
+async def test_fetch_rejects_a_redirect_to_a_login_form() -> None:
+    pages = {"/orders": redirect("/login"), "/login": page("<form><input name=user><input type=password></form>")}
+
+    assert (await expect_failure(Fetch(), pages, ["/orders"])).reason == "login_required"
+    execution, store, _ = await run(Fetch(), pages, ["/login"])
+    assert b"password" in store.read(execution.outcomes[0].body)
+
+
+async def test_fetch_retries_a_page_that_is_cut_off() -> None:
+    cut = b"HTTP/1.1 200 OK\r\nContent-Type: text/html\r\nConnection: close\r\n\r\n<html><p>12"
+
+    failure = await expect_failure(Fetch(), {"/": page("<html>Shop</html>"), "/tea": cut}, ["/tea"])
+
+    assert (failure.reason, failure.retryable) == ("truncated_html", True)
+
+
 async def test_fetch_never_accepts_429_or_challenge() -> None:
     for response in (reply(status=429), reply(status=403, headers={"cf-mitigated": "challenge"})):
         failure = await expect_failure(Fetch(), {"/": response}, ["/"], {"ok_status": [403, 429]})
