@@ -244,7 +244,8 @@ def _parse_cookies(lines: Iterable[str]) -> dict[str, str]:
         for pair in filter(str.strip, _COOKIE_PREFIX.sub("", line).split(";")):
             name, value = map(str.strip, pair.split("=", 1) if "=" in pair else ("", pair))
             if cookies.setdefault(name, value) != value:  # browsers list the most specific cookie first
-                print_notice(f"--cookie: using the first of the values for {name!r}")
+                label = f"for {name!r}" if name else "without a name"
+                print_notice(f"--cookie: using the first of the values {label}")
     if cookies.keys() == {""}:  # probably a value without its name, or a file without its @
         raise ConfigurationError(
             "--cookie: expected a name and a value separated by '='",

@@ -47,6 +47,11 @@ def test_the_first_cookie_of_a_name_is_used(capsys):
     assert "the first of the values for 'session'" in capsys.readouterr().err
 
 
+def test_the_first_cookie_without_a_name_is_used(capsys):
+    assert build(cookies=["a=1; flag; flag2"]).cookies == ("a=1", "flag")
+    assert "the first of the values without a name" in capsys.readouterr().err
+
+
 def test_a_file_of_headers_may_have_repeats_and_comments(tmp_path):
     lines = "Cookie: session=abc\nCookie: region=north\n#Authorization: Bearer old\n# note\nX-Tag: a\nx-tag: b\n"
 
