@@ -17,6 +17,10 @@ class LossCode(StrEnum):
 
     #: A cookie exceeded a limit of the jar.
     DROPPED_COOKIE = "dropped_cookies"
+    #: A link that the crawl found stored its setting in a cookie, which was discarded.
+    IGNORED_SETTING = "ignored_settings"
+    #: Such a cookie was saved. Only results from before 0.8.0 have this.
+    SWITCHED_VERSION = "switched_version"
     #: The session was valid, but the site served the version of a page that guests see.
     GUEST_PAGE = "guest_pages"
     #: A page lacks the evidence of the login, and the session may have ended before it was fetched.

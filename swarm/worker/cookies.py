@@ -2,17 +2,13 @@
 
 New cookies are saved before the task can finish, so the root has them when it grants the page's links. They are
 not part of the result, which is written to the worker's disk.
-
-A link that a crawl finds, such as ``?cur=JPY``, may select another version of the site. It can save only session IDs.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
-from urllib.parse import parse_qsl, unquote_plus, urlsplit
 
 import trio
 from msgspec.structs import replace
@@ -23,7 +19,8 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.poll import Grant
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
 from swarm.web.cookies import Cookies
-from swarm.wire import Cookie, CookieUpdate, LoginSession, SessionRequest
+from swarm.web.link_settings import discard_settings
+from swarm.wire import CookieUpdate, LoginSession, SessionRequest
 
 if TYPE_CHECKING:
     from swarm.worker.login_watch import LoginWatch
@@ -37,11 +34,6 @@ _CALL_TIMEOUT_S: Final = 30.0
 _RETRY_S: Final = 1.0
 #: Per page. The first may yield a session that another task requested and that has also expired.
 _MAX_RENEWALS: Final = 2
-#: The form of a code for a language, a country or a currency.
-_LOCALE_CODE: Final = re.compile(r"[a-z]{2,3}(?:[-_][a-z]{2,4})?")
-#: A session ID has at least 64 bits. A shorter value is more likely a setting, such as a currency's number or rate.
-_MIN_TOKEN_CHARS: Final = 16
-_WORD: Final = re.compile(r"[^\W_]{2,}")
 
 
 class SharedCookies:
@@ -128,10 +120,11 @@ class SharedCookies:
         if self._request is not None and self._request.is_exchange:  # its requester keeps the cookies
             return
         changes = self._jar.take_changes()
-        if settings := _list_settings(self._link, final_url or self._link):
-            changes = tuple(cookie for cookie in changes if _is_token(cookie, settings))
-        if changes:
-            update = CookieUpdate(fence=self._fence, cookies=changes)
+        kept = discard_settings(changes, self._link, final_url or self._link)
+        if kept != changes:
+            self._losses.add(LossCode.IGNORED_SETTING)
+        if kept:
+            update = CookieUpdate(fence=self._fence, cookies=kept)
             dropped = await _call_with_retries(partial(self._save, self._task, update))
             self._losses.add(LossCode.DROPPED_COOKIE, dropped or 0)
 
@@ -149,29 +142,6 @@ class SharedCookies:
         self._session = new.number
         self._evidence = new.evidence
         return is_newer
-
-
-def _list_settings(link: str, final_url: str) -> set[str]:
-    """Return the parts of a link that may select a version of the site, such as a language.
-
-    These are its query values, and a code at the end of its path if it redirects, as ``/lang/de`` does. Other segments
-    do not count, because a page may store its own name, for example as the most recently viewed item.
-    """
-    parts = urlsplit(link)
-    values = {value.lower() for _, value in parse_qsl(parts.query.replace(";", "&"))}
-    path = parts.path.rstrip("/")
-    name = path.rpartition("/")[2].lower()
-    if _LOCALE_CODE.fullmatch(name) and not urlsplit(final_url).path.startswith(path):
-        values.add(name)
-    # A URL is not a setting: login pages store the page to return to.
-    return {value for value in values if not value.startswith(("/", "http://", "https://"))}
-
-
-def _is_token(cookie: Cookie, settings: set[str]) -> bool:
-    """Return whether a cookie looks like a session ID, which later pages may need, instead of a link's setting."""
-    value = unquote_plus(cookie.value or "").lower()
-    words = {word for setting in settings for word in _WORD.findall(setting) if word.isalpha()}
-    return len(value) >= _MIN_TOKEN_CHARS and words.isdisjoint(_WORD.findall(value))
 
 
 async def _call_with_retries(call: Callable[[], Awaitable[_T]]) -> _T:

@@ -68,8 +68,8 @@ def test_a_switch_does_not_change_the_crawls_session(site, crawl, switch, link):
     [
         ("/?cur=JPY", "cur=JPY", None),
         ("/?money=sek", "money=2", "/"),
-        ("/?region=New%20York", "preferences=region:New%20York|page_size:20", None),
         ("/lang/de", "language=de", "/"),
+        ("/?currency_id=2", "prefs=currency_id=2&v=1000", None),
     ],
 )
 def test_a_link_that_stores_a_setting_changes_no_other_page(site, crawl, link, cookie, location):
@@ -82,6 +82,7 @@ def test_a_link_that_stores_a_setting_changes_no_other_page(site, crawl, link, c
 
     assert run.rows == ["$10.50"] * 6
     assert run.served.requests[link] == 1
+    assert bool(run.report.find("ignored_settings")) == (link != "/?cur=JPY")  # which is fetched without the jar
 
 
 def test_a_start_url_may_store_a_setting(site, crawl):
@@ -91,10 +92,9 @@ def test_a_start_url_may_store_a_setting(site, crawl):
     assert crawl("/?cur=EUR").rows == ["8,90 €"] * 6
 
 
-def test_a_link_with_a_query_may_start_a_session(site, crawl):
-    session = "session=0123456789abcdef"
-    fill_shop(site, "", lambda cookies: session not in cookies)
-    site.page("/", "/?page=shop")
-    site.pages["/?page=shop"] = set_cookie(html("Shop", "/p/1"), session)
+def test_a_link_with_a_query_may_pass_an_age_check(site, crawl):
+    fill_shop(site, "", lambda cookies: "age=1" not in cookies)
+    site.page("/", "/enter?age=ok")
+    site.pages["/enter?age=ok"] = set_cookie(html("Shop", "/p/1"), "age=1")
 
     assert crawl().rows == ["$10.50"] * 6

@@ -19,6 +19,7 @@ from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.crawler.extract.auto.page_types import GUESSED
 from swarm.crawler.extract.page_hints import PageHints
+from swarm.crawler.extract.parse import is_found
 from swarm.crawler.links.skips import Skip
 from swarm.crawler.reports import catalog
 from swarm.crawler.reports.catalog import FindingType
@@ -228,7 +229,7 @@ class ReportBuilder:
 
     def _add_values(self, row: Mapping[str, Any]) -> None:
         names = row.keys() - self._fields_with_values
-        self._fields_with_values.update(name for name in names if _has_value(row[name]))
+        self._fields_with_values.update(name for name in names if is_found(row[name]))
 
     def _add_joins(self, result: Result) -> None:
         if result.role is None and not (self.job.crawl and self.job.crawl.rules.has_steps):
@@ -374,7 +375,3 @@ def read_report(client: Client, job: str) -> JobReport:
     for result in client.results(job, follow=True):
         builder.add(result)
     return builder.finish(client)
-
-
-def _has_value(value: Any) -> bool:
-    return any(item is not None for item in value) if isinstance(value, list) else value not in (None, "")

@@ -108,6 +108,10 @@ IGNORED_RESPONSES: Final = _gap(
 SPIDER_ERRORS: Final = _gap(
     "spider_errors", "{count} in the spider's callbacks or pipelines", "Scrapy's log has the tracebacks", "exception"
 )
+FEED_ERRORS: Final = _gap(
+    "feed_errors", "{count} in writing the spider's items", "correct the output and run the spider again", "error"
+)
+UNSAVED_BODIES: Final = _gap("unsaved_bodies", "the bodies of {count} could not be saved", noun="result")
 
 UNCHECKED: Final = _doubt(
     UNCHECKED_CODE, "the results have not been checked", "`swarm results {job}` reports whether they are complete"
@@ -160,6 +164,16 @@ DROPPED_COOKIES: Final = _gap(
     "{count} dropped at the cookie jar's limits, so later pages may differ",
     "pass the cookies that matter with `--cookie`",
     "cookie",
+)
+SWITCHED_VERSION: Final = _doubt(
+    LossCode.SWITCHED_VERSION.value,
+    "{count} stored part of the URL in a cookie, which may change the prices or language of later pages",
+    "run the job again",
+)
+IGNORED_SETTINGS: Final = _note(
+    LossCode.IGNORED_SETTING.value,
+    "{count} stored part of the URL in a cookie, which later pages did not send",
+    "to send it, use `--cookie`",
 )
 INVALID_SITEMAPS: Final = _note(
     LossCode.INVALID_SITEMAP.value, "{count} in robots.txt not read: the URL is invalid", noun="sitemap"
@@ -288,7 +302,7 @@ PARTLY_RENDERED: Final = _note(
 )
 FILES: Final = _note("files", "{count} in files/", noun="file")
 HTML_FILES: Final = _note("html_files", "{count} among the files may be error pages", noun="HTML page")
-UNSAVED_BODIES: Final = _note("unsaved_bodies", "the bodies of {count} could not be saved", noun="result")
+CLOSED_SPIDER: Final = _note("closed_spider", "the spider was closed with the reason '{reason}'")
 REPEATED_ROWS: Final = _note("repeated_rows", "{count} removed by --unique", noun="repeated row")
 IDENTICAL_ROWS: Final = _note(
     "identical_rows", "{count} identical to an earlier one", "`--unique FIELD` removes these", "row"

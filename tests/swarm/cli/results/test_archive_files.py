@@ -318,6 +318,7 @@ def test_path_in_place_of_a_cid_is_rejected(swarm: Swarm, api: FakeApi) -> None:
 
     assert result.code == 1
     assert "cannot save the body" in result.err
+    assert "Incomplete:" in result.err
     assert not [*Path().rglob("xxx*")]
 
 

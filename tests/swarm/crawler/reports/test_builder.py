@@ -129,6 +129,15 @@ def test_a_page_that_may_have_lacked_its_session_fails_the_job(loss):
     assert ([gap.code for gap in report.gaps], exit_code(report)) == ([loss], 4)
 
 
+def test_a_stored_crawl_keeps_its_switched_version():
+    page = UrlOutcome(url="https://shop.example/?vat=off", record_count=1, losses={"switched_version": 1})
+    report = build_report(build_result(page=page, records=({"price": 10},)))
+
+    assert [(one.code, one.severity, one.example) for one in report.findings] == [
+        ("switched_version", "doubt", page.url)
+    ]
+
+
 def test_an_unverified_login_fails_the_job():
     assert exit_code(report_status(replace(JOB, has_unverified_login=True))) == 4
 
