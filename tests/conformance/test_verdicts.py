@@ -363,6 +363,24 @@ def test_a_spider_is_incomplete_unless_it_handles_its_errors(swarm, site, *, pat
     assert message in result.err
 
 
+@pytest.mark.parametrize(
+    ("output", "code", "message"),
+    [
+        ("teas.py/teas.jsonl", 4, "Not a directory: 'teas.py/teas.jsonl'"),
+        ("/dev/full:jsonlines", 4, "No space left on device"),
+        ("teas.jsonl", 0, "the spider was closed with the reason 'enough'"),
+    ],
+)
+def test_a_spider_may_close_early_but_must_write_its_items(swarm, site, output, code, message):
+    site.pages |= SITE
+    close = '        raise scrapy.exceptions.CloseSpider("enough")'
+    Path("teas.py").write_text(SPIDER.format(urls=[site.url]) + close)
+    result = swarm("runspider", "teas.py", "-O", output, "-L", "CRITICAL", "--python", sys.executable)
+
+    assert result.code == code
+    assert message in " ".join(result.err.split())
+
+
 def test_a_missing_start_page_or_a_crawl_without_rows_is_incomplete(client, site):
     fill(site, "Oak")
     crawls = [

@@ -81,6 +81,8 @@ class Finish(msgspec.Struct, tag="finish"):
     ignored: dict[int, int]
     #: The number of exceptions in callbacks and pipelines, and a description of the first.
     errors: tuple[int, str]
+    #: The same for feed exports.
+    feed_errors: tuple[int, str]
     has_items: bool
 
 

@@ -21,11 +21,13 @@ if TYPE_CHECKING:
 
 
 def report_spider(job: JobView, totals: Totals, finish: Finish) -> JobReport:
-    """Report on the requests without a response, the responses that the spider ignored, and its exceptions."""
+    """Report on the requests without a response, the responses that the spider ignored, and its errors."""
     findings = [*_list_failures(totals), *_list_ignored(totals, finish)]
-    count, example = finish.errors
-    if count:
-        findings.append(catalog.SPIDER_ERRORS.create(count, example))
+    for kind, (count, example) in ((catalog.SPIDER_ERRORS, finish.errors), (catalog.FEED_ERRORS, finish.feed_errors)):
+        if count:
+            findings.append(kind.create(count, example))
+    if finish.reason != "finished":  # a spider that has enough items closes itself
+        findings.append(catalog.CLOSED_SPIDER.create(reason=finish.reason))
     has_only_failures = bool(totals.failures) and not totals.responses
     return JobReport(job=job, findings=tuple(findings), pages=totals.responses, has_only_failures=has_only_failures)
 

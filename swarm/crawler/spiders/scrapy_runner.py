@@ -136,8 +136,11 @@ class Connection:
         self._buffer = bytearray()
         self._pending: dict[str, tuple[Request, Deferred[Response]]] = {}
         self._is_interrupted = False
+        self._reason: str | None = None
         #: The number of exceptions in callbacks and pipelines, and a description of the first.
         self._errors = (0, "")
+        #: The same for feed exports.
+        self._feed_errors = (0, "")
         self.stored_keys: set[str] = set()
 
     def start(self, crawler: Crawler, notes: list[str]) -> None:
@@ -151,9 +154,12 @@ class Connection:
             message[0]["salt"].encode(), manages_cookies=crawler.settings.getbool("COOKIES_ENABLED")
         )
         crawler.signals.connect(self._listen, signals.spider_opened)
-        crawler.signals.connect(self._report_finish, signals.spider_closed)
+        crawler.signals.connect(self._record_close, signals.spider_closed)
+        crawler.signals.connect(self._report_finish, signals.engine_stopped)  # feeds are stored by then
         crawler.signals.connect(self._record_error, signals.spider_error)
         crawler.signals.connect(self._record_error, signals.item_error)
+        for source in ("scrapy.extensions.feedexport", "scrapy.utils.signal"):
+            logging.getLogger(source).addFilter(self._record_feed_error)
 
     def download(self, request: Request) -> Deferred[Response]:
         return self._download(request, self._keys.take(request))
@@ -197,11 +203,16 @@ class Connection:
         else:
             reactor.addReader(self)
 
-    def _report_finish(self, spider: Any, reason: str) -> None:
-        stats = spider.crawler.stats.get_stats()
+    def _record_close(self, reason: str) -> None:
+        self._reason = reason
+
+    def _report_finish(self, sender: Any) -> None:
+        if self._reason is None:  # the spider was never opened
+            return
+        stats = sender.stats.get_stats()
         ignored = {name.removeprefix(_IGNORED): count for name, count in stats.items() if name.startswith(_IGNORED)}
-        fields = {"ignored": ignored, "has_items": "item_scraped_count" in stats}
-        self._send({"type": "finish", "reason": reason, "errors": self._errors, **fields})
+        fields = {"ignored": ignored, "has_items": "item_scraped_count" in stats, "feed_errors": self._feed_errors}
+        self._send({"type": "finish", "reason": self._reason, "errors": self._errors, **fields})
 
     def _record_error(self, failure: Any, response: Response | None) -> None:
         count, example = self._errors
@@ -209,6 +220,15 @@ class Connection:
             error = f"{failure.type.__name__}: {failure.getErrorMessage()}"
             example = f"{response.url}: {error}" if isinstance(response, Response) else error
         self._errors = count + 1, example
+
+    def _record_feed_error(self, record: logging.LogRecord) -> bool:
+        """Count an error of a feed export, which Scrapy only logs. As a logging filter, keep every record."""
+        message = record.getMessage()
+        if record.levelno >= logging.ERROR and (record.name.endswith("feedexport") or "FeedExporter." in message):
+            count, example = self._feed_errors
+            error = record.exc_info[1] if record.exc_info else None
+            self._feed_errors = count + 1, example or (f"{type(error).__name__}: {error}" if error else message)
+        return True
 
     def _send(self, fields: dict[str, Any], body: bytes = b"") -> None:
         encoded = json.dumps(fields).encode()
