@@ -48,6 +48,8 @@ class Outlinks(Response, frozen=True, kw_only=True):
     links: _Urls = ()
     #: The response is a start page, and ``links`` includes those of the site's default sitemap.
     includes_sitemap: bool = False
+    #: Results from before 0.8.0 have the sitemap's date for each link instead.
+    modified: Annotated[tuple[int, ...], Meta(max_length=MAX_LINKS)] = ()
     #: Followed regardless of scope, and not counted as pages.
     sitemaps: _Urls = ()
     #: The final URL, then content digests. Pages that share a name are duplicates. Sitemaps and feeds have none.

@@ -176,7 +176,8 @@ class PageSamples:
         partial = []
         for index, outlinks in self._outlinks.items():
             page = hints.get(index.body or "", PageHints())
-            if outlinks.includes_sitemap or not any((page.pager_button, page.loads_on_scroll, page.ranges)):
+            has_sitemap = outlinks.includes_sitemap or outlinks.modified
+            if has_sitemap or not any((page.pager_button, page.loads_on_scroll, page.ranges)):
                 listed |= siblings.select_items(index.url, outlinks.links)
             else:
                 partial.append((index.url, page, siblings.select_items(index.url, outlinks.links)))

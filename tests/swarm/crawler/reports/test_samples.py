@@ -1,5 +1,7 @@
 """The summary of rendering, and the suggestion to use it."""
 
+import json
+
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
@@ -119,6 +121,27 @@ def test_button_that_is_not_clicked_is_suggested(button, selector):
 
     assert summarize(page).partition("to click it, use --render auto --click ")[2] == (selector or "")
     assert "--click" not in summarize(page, spec={"render": "auto", "click": "button"})
+
+
+@pytest.mark.parametrize(
+    ("stored", "gaps"),
+    [({}, ["unpressed_button"]), ({"includes_sitemap": True}, []), ({"modified": [0] * 6}, [])],
+    ids=["no sitemap", "sitemap", "sitemap in 0.7.0"],
+)
+def test_a_button_is_no_gap_if_the_default_sitemap_has_the_items(stored, gaps):
+    items = [f"https://shop.example/p/{number}" for number in range(6)]
+    start = UrlOutcome(
+        "https://shop.example/", body=ContentRef("body", 9), links=ContentRef("links", 9), record_count=0
+    )
+    builder = ReportBuilder(JOB)
+    builder.add(build_result(page=start))
+    for url in items:
+        item = UrlOutcome(url, status=200, body=ContentRef(url, 9), record_count=1)
+        builder.add(build_result(url, page=item, records=({"name": url},)))
+    builder.samples.read_links({"links": json.dumps({"links": items, **stored}).encode()})
+    builder.inspect({}, {"body": PageHints(pager_button="button")})
+
+    assert [gap.code for gap in builder.build().gaps] == gaps
 
 
 TEN_ROWS = [{"name": f"Tea {number}"} for number in range(10)]
