@@ -60,7 +60,7 @@ def test_a_host_gets_variables_and_returns_pickles_until_it_is_removed(caller, h
         assert (removal.returncode, removal.stderr) == (0, "")
         assert not host.run("find", "/home/user", "/tmp", "/var/tmp", "-type", "f").stdout
 
-        removed = caller.run_swarm(*arguments)
+        removed = caller.run_swarm("--accept-gaps", *arguments)
         assert removed.stdout.split() == ["[]", "UnsupportedValue"], removed.stderr
         assert "their host is no longer trusted" in removed.stderr
 

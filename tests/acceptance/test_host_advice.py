@@ -74,7 +74,7 @@ def test_a_host_that_is_awaited_gets_the_locale_and_no_secret(lab, caller, tmp_p
     variables.update(PATH=f"{tmp_path}/bin:{caller.variables['PATH']}", XDG_CACHE_HOME=str(locate_xdg_home("cache")))
 
     advice = read_advice(run(caller, "swarm python --on box inherit.py", **variables))
-    done = run(caller, advice, **variables)
+    done = run(caller, advice.replace("--no-local", "--no-local --accept-gaps"), **variables)  # it looks for secrets
 
     assert "1 call ran on box." in done.stderr
     sent = (tmp_path / "sent").read_bytes()

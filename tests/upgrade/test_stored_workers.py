@@ -39,7 +39,7 @@ def check_delivery(root):
     assert [completed["fence"], failed["fence"]] == fences
     assert (failed["status"], failed["reason"]) == ("failed", "http_4xx")
     assert failed["detail"].endswith("/mate returned HTTP 404")
-    assert [json.loads(row)["title"] for row in root.scene.swarm("results", job).splitlines()] == ["Assam"]
+    assert [json.loads(row)["title"] for row in root.scene.swarm("results", job, code=4).splitlines()] == ["Assam"]
     return worker
 
 
