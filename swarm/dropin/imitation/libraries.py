@@ -27,7 +27,10 @@ if TYPE_CHECKING:
     from swarm.dropin.job.swarms import OtherMachines
 
 #: These change only speed or diagnostics, as ``torch.set_num_threads()`` and ``urllib3.disable_warnings()`` do.
-_HARMLESS_SETTER: Final = re.compile(r"(?i)thread|log|warn|verbos|progress|start_method|proctitle")
+_HARMLESS_SETTER: Final = re.compile(
+    r"_(n?(num)?threads?|threading|logg(ers?|ing)|log_?(file|format|handler|level)|warn(ings?)?|verbos(e|ity)"
+    r"|progress(bars?)?|start_method|proctitle)_|_logs?_$"
+)
 
 
 class Libraries:
@@ -141,9 +144,15 @@ class Libraries:
         is_missing = has_run and not is_seen
         if site.is_registration and (is_missing or (is_seen and site.passes_own_code())):
             self._router.refuse(reasons.REGISTRATION.about(site.target))
-        elif site.is_setter and is_missing and not _HARMLESS_SETTER.search(site.target.path[-1]):
+        elif site.is_setter and is_missing and not is_harmless_setter(site.target.path[-1]):
             # If its source names variables, it may only have repeated their defaults.
             self._router.refuse(reasons.SETTER.about(site.target)._replace(is_doubt=bool(site.variables)))
+
+
+def is_harmless_setter(name: str) -> bool:
+    """Judge a name by its whole words. ``log`` alone may mean a logarithm, unless it is the last one."""
+    words = "_".join(re.findall(r"[A-Z]?[a-z]+|[A-Z]+(?![a-z])", name)).lower().removeprefix("set")
+    return _HARMLESS_SETTER.search(f"_{words}_") is not None
 
 
 def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:

@@ -8,6 +8,7 @@ import pytest
 
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
+from swarm.dropin.imitation.libraries import is_harmless_setter
 
 LIBRARY = """
 import logging, threading
@@ -348,3 +349,10 @@ print(json.dumps([str(site.target) for site in list_sites(set(), bool)]))
 def test_all_settings_of_mpmath_are_found_except_the_precision_which_is_an_option(tmp_path):
     write_files(tmp_path, {"site-packages/mpmath.py": "class Context: pass\nmp = Context()", "main.py": CONTEXT})
     assert run(tmp_path, "main.py") == ["mpmath.mp.trap_complex"]
+
+
+def test_harmless_setters_are_recognized_by_whole_words():
+    harmless = ["set_num_threads", "setNumThreads", "set_nthreads", "setLogLevel", "set_loglevel", "set_logger"]
+    harmless += ["disable_warnings", "set_verbosity_error", "disable_progress_bar", "set_start_method", "setproctitle"]
+    others = ["set_catalog", "set_topology", "set_log_base", "set_dialog", "set_progression", "setlocale"]
+    assert list(filter(is_harmless_setter, harmless + others)) == harmless
