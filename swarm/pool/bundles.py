@@ -34,7 +34,7 @@ from swarm.pool.notices import Notices
 
 _MAX_LISTED_FILES: Final = 5
 _MAX_REMEMBERED: Final = 10_000
-#: The limits on what workers' reports can cost: versions of the bundle, and processor time for comparisons.
+#: The limits on what workers' reports can cost: versions of the bundle, and processor time for each report.
 _MAX_VERSIONS: Final = 10
 _MAX_COMPARING_S: Final = 10.0
 #: Workers ignore this file of a bundle. It only changes the version.
@@ -81,12 +81,11 @@ class Bundle:
         self._file: Final = get_cache_file("packages", [sys.prefix, str(project.file), function])
         self._optional: Final = self._recall()
         self._may_add = True
-        self._comparing_s = 0.0
         self._renewals = 0
         #: The content of ``ref``.
         self._current = project
         self._versions: Final[dict[ContentRef, Project]] = {}
-        #: For each compared observation, the providers that have what it names, and its other differences.
+        #: For each compared observation, the providers that have what it names, and the differences of a module.
         self._compared: Final[LRUCache[tuple[Observation, Installed], _Comparison]] = LRUCache(_MAX_REMEMBERED)
         self.ref = self._send(self._add_optional() or prepare(project))
 
@@ -130,7 +129,7 @@ class Bundle:
             if report is None:
                 return self._drop_optional(result, used)
             self._notices.check_report(self._function, report, self.project.dependencies)
-            lacking, _ = self._compare(report, used)
+            lacking, _ = self._compare(report, used, is_complete=False)
             self._add(lacking)
             if added := sorted(describe_provider(one) for one in lacking if one.name in self._current.package_names):
                 self._notices.add(f"Repeating calls of {function}() with {list_names(added)}.")
@@ -140,7 +139,7 @@ class Bundle:
     def list_gaps(self, report: EnvironmentReport, used: ContentRef) -> list[Difference]:
         """Return what a call that is not repeated has lacked, or has left on its worker."""
         with self._lock:
-            lacking, differences = self._compare(report, used)
+            lacking, differences = self._compare(report, used, is_complete=True)
         return differences + sorted(Difference(Kind.METADATA, describe_provider(one)) for one in lacking)
 
     def select_lacking(
@@ -173,23 +172,25 @@ class Bundle:
             )
         return True
 
-    def _compare(self, report: EnvironmentReport, used: ContentRef) -> _Comparison:
-        """Return the packages that a worker has lacked, and its other differences."""
+    def _compare(self, report: EnvironmentReport, used: ContentRef, *, is_complete: bool) -> _Comparison:
+        """Return the packages that a worker has lacked, and its other differences: all, or only those of modules."""
         providers: set[Provider] = set()
         differences: list[Difference] = []
         project = self._versions[used]
+        deadline = time.thread_time() + _MAX_COMPARING_S
         for kind, name in report.observations:
+            if time.thread_time() > deadline:
+                self._notices.add_partial(self._function)
+                break
             key = ((kind, name), project.installed)
             if key not in self._compared:
-                if self._comparing_s > _MAX_COMPARING_S:
-                    self._notices.add_partial(self._function)
-                    continue
-                started_at = time.thread_time()
-                self._compared[key] = (find_providers(kind, name, project), list(find_differences(kind, name, project)))
-                self._comparing_s += time.thread_time() - started_at
-            found, others = self._compared[key]
+                modules = list(find_differences(kind, name, project)) if kind == Kind.MODULE else []
+                self._compared[key] = (find_providers(kind, name, project), modules)
+            found, modules = self._compared[key]
             providers.update(found)
-            differences += others
+            differences += modules
+            if is_complete and kind != Kind.MODULE:  # the program may have changed its files and variables
+                differences += find_differences(kind, name, project)
         return self.select_lacking(providers, report, used), differences
 
     def _add(self, providers: Collection[Provider]) -> None:

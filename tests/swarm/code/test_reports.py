@@ -100,6 +100,15 @@ def test_an_invalid_report_is_discarded(report):
     assert decode_report(report).environment is None
 
 
+def test_files_and_variables_are_compared_again_for_each_call(project, monkeypatch):
+    bundle = Job(project).bundle
+    report = EnvironmentReport(OWN_PYTHON, ((Kind.PATH, "rates.json"), (Kind.VARIABLE, "LAB_*")))
+    assert bundle.list_gaps(report, bundle.ref) == []
+    (project / "rates.json").write_text("{}")
+    monkeypatch.setenv("LAB_RATE", "2")
+    assert [gap.kind for gap in bundle.list_gaps(report, bundle.ref)] == [Kind.PATH, Kind.VARIABLE]
+
+
 def test_another_version_of_python_is_named_once(project, caplog):
     job = Job(project, {"pyproject.toml": '[project]\nrequires-python = "<3.14"'})
     for _ in range(2):
