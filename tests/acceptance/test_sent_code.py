@@ -2,11 +2,13 @@
 
 import errno
 import importlib
+import inspect
 import io
 import json
 import logging
 import os
 import random
+import shutil
 import socket
 import subprocess
 import sys
@@ -29,6 +31,7 @@ from swarm.dropin.receiving.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError, GapError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask
+from swarm.worker.code import process_ids
 from tests.acceptance.calls import build_archive, failure, lock_package, result, run_bundle
 
 ANALYSIS = """
@@ -223,6 +226,14 @@ def test_processes_have_distinct_ids_that_the_system_knows(lab, tmp_path):
     write_files(tmp_path, {"job.py": textwrap.dedent(job)})
     done = lab.run_program(tmp_path / "job.py")
     assert done.stdout == "4\n", done.stderr
+
+
+def test_processes_have_distinct_ids_if_the_next_one_cannot_be_set(needs_sandbox, tmp_path):
+    launcher = tmp_path / "launcher.py"
+    launcher.write_text(inspect.getsource(process_ids).replace("ns_last_pid", "absent"))
+    sandbox = [shutil.which("bwrap"), "--ro-bind", "/", "/", "--unshare-all", "--unshare-user", "sh", "-c", "echo $$"]
+    commands = ([sys.executable, launcher, str(seed), *sandbox] for seed in range(3))
+    assert len({subprocess.check_output(command) for command in commands}) == 3
 
 
 def test_an_uploaded_program_stays_executable(lab, tmp_path):

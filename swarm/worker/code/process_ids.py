@@ -14,6 +14,8 @@ import sys
 _MARGIN = 1000
 #: A prime, so that consecutive seeds get distinct IDs, with room for descendants between them.
 _STRIDE = 10_007
+#: If the next ID cannot be set, fewer than this many short-lived threads use up the lower ones.
+_MAX_USED = 2048
 #: See ioctl_nsfs(2).
 _NS_GET_USERNS = 0xB701
 
@@ -51,10 +53,18 @@ def _set_next_id(info: int, seed: int) -> None:
     if os.fork():  # only children enter a PID namespace
         os.wait()
         return
-    with open("/proc/sys/kernel/pid_max", "rb") as file:
-        count = int(file.read()) - 2 * _MARGIN
-    with open("/proc/sys/kernel/ns_last_pid", "wb") as file:
-        file.write(b"%d" % (_MARGIN + seed * _STRIDE % count))
+    try:
+        with open("/proc/sys/kernel/pid_max", "rb") as file:
+            count = int(file.read()) - 2 * _MARGIN
+        with open("/proc/sys/kernel/ns_last_pid", "wb") as file:
+            file.write(b"%d" % (_MARGIN + seed * _STRIDE % count))
+    except OSError:  # the kernel lacks the file, or a container has made it read-only
+        import threading
+
+        for _ in range(seed * _STRIDE % _MAX_USED):
+            thread = threading.Thread()
+            thread.start()
+            thread.join()
 
 
 if __name__ == "__main__":
