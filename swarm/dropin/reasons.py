@@ -129,7 +129,7 @@ OWN_SOURCE: Final = Obstacle(
 )
 PROCESS_NAME: Final = Obstacle(USED, "{}, which does not number workers' processes", "Pass each call a number instead.")
 SEEDED_GENERATOR: Final = Obstacle(USED, "a generator whose seed workers do not get ({})", "Give each call a seed.")
-ENCODING: Final = Obstacle(USED, "another default encoding than UTF-8 ({})", "Set PYTHONUTF8=1.")
+ENCODING: Final = Obstacle(USED, "another default encoding than UTF-8 ({})", "Set PYTHONUTF8=1.", is_doubt=True)
 EDITED_MODULE: Final = Obstacle(USED, "a module that has been edited since its import ({})", "Start the program again.")
 UNSENT_MODULE: Final = Obstacle(
     USED, "a module that is not sent ({})", "To see why, and how to send it, use: swarm python --dry-run"

@@ -401,6 +401,12 @@ def test_another_default_encoding_keeps_calls_here(caller, lab, utf8_mode, count
     assert messages.count("(ascii)") == count
 
 
+def test_another_default_encoding_does_not_fail_calls_that_cannot_move(caller, lab):
+    source = "import multiprocessing; print(multiprocessing.Pool().apply(abs, [-1]))"
+    _, functions = caller.compare("-c", source, options=["--no-local"], LC_ALL="C", PYTHONUTF8="0")
+    assert functions == {"builtins.abs"}
+
+
 def test_the_globals_of_an_ignored_module_stay_here(caller, lab):
     source = "import multiprocessing, private\ndef f(): return len(private.PIN)\nprint(multiprocessing.Pool().apply(f))"
     write_files(
