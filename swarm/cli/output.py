@@ -14,7 +14,6 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
-from swarm.crawler.reports.failures import PageFailure
 from swarm.formatting.terminal import wrap
 from swarm.jobs.remedies import Remedy, RemedyStep, format_remedy
 from swarm.model import Status
@@ -73,13 +72,6 @@ def format_size(size_bytes: int | None) -> str | None:
     from rich.filesize import decimal
 
     return None if size_bytes is None else decimal(size_bytes)
-
-
-def failure_text(reason: str, url: str, detail: str | None) -> str:
-    """Format a failure reason with an example URL, its detail and any hint."""
-    failure = PageFailure.read(url, reason, detail)
-    advice = format_advice(failure.build_job_remedy("JOB"))
-    return f"{reason}, such as {failure.example}" + (advice and f"; {advice}")
 
 
 def format_advice(remedy: Remedy) -> str:
