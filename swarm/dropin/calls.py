@@ -20,6 +20,8 @@ from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.parts import CallPickler, Part
 from swarm.dropin.pickles.reducers import Reductions
 from swarm.dropin.resuming.runs import Attempt
+from swarm.errors import GapError
+from swarm.pool import unread
 from swarm.pool.futures import CallFuture, fail, force_cancel, mark_running, succeed
 
 if TYPE_CHECKING:
@@ -319,6 +321,8 @@ class Call:
         if is_success and not self.is_prepared:
             self.receiver.finish_many(self.index, value)
             return
+        if not is_success and isinstance(value, GapError):
+            value = unread.watch(value, self.context.name, self.submitted_ns)
         for index in self._list_indexes():
             self.receiver.finish(index, is_success, value)
 

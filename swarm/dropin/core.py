@@ -41,6 +41,7 @@ from swarm.dropin.scheduler import Scheduler
 from swarm.dropin.shortcut import Shortcut
 from swarm.errors import ConfigurationError
 from swarm.pool.processes import PROCESSES_VARIABLE, Processes, close_in_process
+from swarm.pool.unread import note_raised
 from swarm.process.platform import read_umask
 
 if TYPE_CHECKING:
@@ -205,6 +206,7 @@ class Core:
         Raises:
             ConfigurationError: The calls may run only on workers, but have a secret, or no worker can run them.
         """
+        note_raised()
         series = series or Series(key=None)
         number = next(self._preparer.chunks)
         self._holder.note_busy()

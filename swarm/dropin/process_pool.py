@@ -31,6 +31,7 @@ from swarm.dropin.options import parse_options
 from swarm.dropin.placement import needs_standard_pool
 from swarm.pool.log import POOL_LOG
 from swarm.pool.processes import Processes
+from swarm.pool.unread import note_read
 
 #: ``imap`` reads this many calls ahead, because its input may be endless.
 _MAX_UNFINISHED: Final = 10_000
@@ -272,6 +273,8 @@ class Pool(multiprocessing.pool.Pool):
         try:
             with self._delivering:
                 if self._state != TERMINATE and key in self._cache:
+                    if not is_success and getattr(self._cache[key], "_error_callback", None):
+                        note_read(value)
                     self._cache[key]._set(index, (is_success, value))
         except BaseException:  # noqa: BLE001 -- the other calls of its group must still finish
             POOL_LOG.exception("A callback of the pool failed.")

@@ -147,7 +147,7 @@ def task(
             timeout_s=timeout,
             attempts=attempts,
             is_deterministic=deterministic,
-            keeps_tuples=keep_tuples,
+            keeps_tuples=keep_tuples is None or bool(keep_tuples),
             resources=resources,
             declared_in=declared_in,
         )

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
+import time
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError, Future, InvalidStateError
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from swarm.pool.log import POOL_LOG
+from swarm.pool.unread import note_read
 
 if TYPE_CHECKING:
     from swarm.model import TaskId
@@ -28,6 +30,7 @@ class CallFuture(Future[T]):
 
     def __init__(self, report: Callable[[BaseException], None] | None = None) -> None:
         self._report = report
+        self.submitted_ns: Final = 0 if report is None else time.monotonic_ns()  # 0 for another pool's call
         self._error: BaseException | None = None
         self._is_unread = False
         super().__init__()
@@ -55,6 +58,7 @@ class CallFuture(Future[T]):
     def _exception(self) -> BaseException | None:
         """The base class's attribute. Overriding ``result`` instead would add a frame to every traceback."""
         self._is_unread = False
+        note_read(self._error)
         return self._error
 
     @_exception.setter

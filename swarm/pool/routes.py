@@ -27,6 +27,7 @@ from swarm.pool.exceptions import ErrorBuilder
 from swarm.pool.futures import CallFuture, assign_id, fail, force_cancel, succeed
 from swarm.pool.gaps import build_gap_error
 from swarm.pool.log import POOL_LOG
+from swarm.pool.unread import note_failure
 
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
@@ -72,7 +73,7 @@ class Route:
     @classmethod
     def for_function(cls, definition: Definition, **fields: Any) -> Self:
         classes = find_classes(definition.function, with_module=not (cls.is_offered and definition.is_task))
-        codec = Codec(classes=classes, keeps_tuples=bool(definition.keeps_tuples))
+        codec = Codec(classes=classes, keeps_tuples=definition.keeps_tuples)
         return cls(name=definition.name, is_task=definition.is_task, codec=codec, **fields)
 
     def get_attempts(self, definition: Definition) -> int | None:
@@ -106,7 +107,7 @@ class Route:
                 error = TaskError(self.name, result.task, UNREADABLE, message)
         if not self.accepts_gaps and (gap := self.find_gap_error(result)):
             gap.__cause__ = error
-            fail(future, gap)
+            fail(future, note_failure(gap, self.name, future.submitted_ns))
         elif error is not None:
             fail(future, error)
         else:
@@ -123,9 +124,11 @@ class Route:
         """Raise ``ConfigurationError`` if a call that workers refuse for these reasons will never run."""
 
     def find_gap_error(self, result: Result) -> GapError | None:
-        if differences := decode_report(result.report).differences:
+        outcomes = () if result.manifest is None else result.manifest.outcomes
+        stored = [difference for one in outcomes for difference in one.differences]  # workers up to 0.7.0 ran the call
+        if differences := decode_report(result.report).differences or stored:
             return build_gap_error(*self._describe_stamps(result), differences)
-        if result.manifest is not None and any(Undone.FILE in one.undone for one in result.manifest.outcomes):
+        if any(Undone.FILE in one.undone for one in outcomes):
             cause = f"{self.name}() returned the name of a temporary file, which its worker deletes."
             return build_gap_error("Return swarm.File(path) instead of the path.", cause)
         return None

@@ -7,10 +7,13 @@ import numpy as np
 import pydantic
 import pytest
 
+from swarm import task
 from swarm.client import Result
 from swarm.content.call_reports import encode_report
+from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.content.serialization.codec import Codec
 from swarm.executors.tracebacks import describe_exception
+from swarm.functions.definitions import get_definition
 from swarm.functions.exceptions import Describer
 from swarm.functions.messages import Privacy
 from swarm.model import Reason, Status
@@ -65,6 +68,19 @@ def test_slots_arrive(original, name, is_task):
         assert isinstance(copy, type(original))
         assert getattr(copy, name) == getattr(original, name)
     assert error.__notes__ == []
+
+
+def test_a_stored_result_from_an_outdated_module_is_a_gap():
+    outcome = UrlOutcome(url="call:", differences=("another version of the module rates",))
+    manifest = Manifest(task="t0", worker="worker", kind="call", outcomes=(outcome,))
+    result = Result(task="t0", urls=(), status=Status.COMPLETED, manifest=manifest)
+    assert "another version of the module rates" in str(LocalRoute(name="f", is_task=True).find_gap_error(result))
+
+
+@pytest.mark.parametrize(("option", "expected"), [(None, tuple), (True, tuple), (False, list)])
+def test_tuples_are_kept_unless_the_option_is_false(option, expected):
+    route = LocalRoute.for_function(get_definition(task(keep_tuples=option)(lambda pair: pair)))
+    assert route.codec.keeps_tuples is (expected is tuple)
 
 
 def test_slots_are_as_private_as_other_attributes():
