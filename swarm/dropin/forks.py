@@ -16,7 +16,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, NoReturn
 
-from swarm.process.platform import count_written_bytes, make_expendable, read_fields
+from swarm.process.platform import count_read_bytes, count_written_bytes, make_expendable, read_fields
 
 #: A fork sends this byte whenever it has used ``_HEARTBEAT_S`` of CPU time. No pickle starts with it.
 _HEARTBEAT: Final = bytes([signal.SIGPROF])
@@ -29,8 +29,8 @@ _NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
 #: The keepers that have not been reaped yet.
 _keeper_pids: Final[set[int]] = set()
 #: Reaping a keeper adds its writes, such as its heartbeats, to the kernel's count for this process.
-_reaped: Final = SimpleNamespace(written_bytes=0, lock=threading.Lock())
-os.register_at_fork(after_in_child=lambda: vars(_reaped).update(written_bytes=0, lock=threading.Lock()))
+_reaped: Final = SimpleNamespace(read_bytes=0, written_bytes=0, lock=threading.Lock())
+os.register_at_fork(after_in_child=lambda: vars(_reaped).update(read_bytes=0, written_bytes=0, lock=threading.Lock()))
 
 
 class Limits(NamedTuple):
@@ -112,10 +112,10 @@ class Keeper(Fork):
         pid, self._pid = self._pid, 0
         with contextlib.suppress(OSError, RuntimeError):  # the program has reaped it, or Python is exiting
             if pid and os.waitpid(pid, os.WNOHANG) == (0, 0):
-                written_bytes = _read_written_bytes(pid)
+                counts = _read_counts(pid)
                 os.killpg(pid, signal.SIGKILL)
                 # Freeing its memory takes some milliseconds.
-                _thread.start_new_thread(_reap, (pid, written_bytes))
+                _thread.start_new_thread(_reap, (pid, *counts))
             else:
                 _keeper_pids.discard(pid)
         super().close()
@@ -137,20 +137,27 @@ def count_without_keepers() -> float:
         return float(count_written_bytes() - _reaped.written_bytes)
 
 
-def _read_written_bytes(pid: int) -> int:
+def count_read_without_keepers() -> float:
+    with _reaped.lock:
+        return float(count_read_bytes() - _reaped.read_bytes)
+
+
+def _read_counts(pid: int) -> tuple[int, int]:
+    """Return the bytes that a process has read and written. The first includes what this has read to find out."""
     try:
         fields = read_fields(f"/proc/{pid}/io")
-        return int(fields[fields.index(b"wchar:") + 1])
-    except (OSError, ValueError):  # only Linux tells
-        return 0
+        return int(fields[1]) + len(b" ".join(fields)) + 1, int(fields[3])
+    except (OSError, ValueError, IndexError):  # only Linux tells
+        return 0, 0
 
 
-def _reap(pid: int, written_bytes: int) -> None:
+def _reap(pid: int, read_bytes: int, written_bytes: int) -> None:
     with contextlib.suppress(ChildProcessError):
         if sys.platform == "linux":
             os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # a count need not wait for this
         with _reaped.lock:
             os.waitpid(pid, 0)
+            _reaped.read_bytes += read_bytes
             _reaped.written_bytes += written_bytes
     _keeper_pids.discard(pid)
 

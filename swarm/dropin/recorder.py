@@ -23,15 +23,16 @@ from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.digests import select_hash
 from swarm.dropin.placement import Placement
 from swarm.dropin.resuming.history import Exemptions
+from swarm.dropin.resuming.local_tasks import UNVERIFIED_HINT
 from swarm.dropin.resuming.records import Defined, Delivered, Discarded, Sent, TaskKey
-from swarm.dropin.resuming.runs import STARTED_NS, Attempt, EarlierCall, Runs, is_script_or_log
+from swarm.dropin.resuming.runs import STARTED_NS, Attempt, Runs, is_script_or_log
 from swarm.formatting.counts import list_names, number_of
 from swarm.formatting.paths import show_path
 
 #: Someone who interrupts a run this soon after the advice to resume wants the earlier run's results.
 _SECOND_THOUGHTS_NS: Final = 60 * 10**9
 _KEY_BYTES: Final = 16
-UNCHECKED_CHUNK: Final = "their chunk shares an object that an older version of task-swarm did not check for changes"
+_OLDER_RUN: Final = f"an older version of task-swarm did not record all of their output.\n{UNVERIFIED_HINT}"
 
 #: The trackers are kept, because they also report what the program writes after its last pool.
 _program: Final = SimpleNamespace(
@@ -50,8 +51,6 @@ _announced: Final[set[str]] = set()
 #: The changed files that did not exist when they were compared.
 _missing: Final[set[str]] = set()
 _shown: Final[set[bytes]] = set()
-#: The functions whose calls may have other keys in ``Runs.unchecked``.
-_unmatched: Final[set[str]] = set()
 
 
 def open_runs(placement: Placement, *, is_resumed: bool) -> Runs:
@@ -192,14 +191,14 @@ class Recorder:
         call.position = self._position or 0
         _program.submitted += 1
         self.last_chunk = call.chunk
-        earlier = self._take_earlier(call, pieces) if self.is_resumed else None
+        earlier = self.runs.take_call(call.key) if self.is_resumed else None
         if earlier is None:
             if difference := self._differences.pop(call.context.name, None):
                 explain(f"{difference} is not the same", call.context.name)
             call.id = next(self.runs.ids)
             return
         call.id = earlier.id
-        objections = {attempt: find_objection(attempt) for attempt in earlier.attempts}
+        objections = {attempt: find_objection(attempt) or self._check_version(attempt) for attempt in earlier.attempts}
         if all(objections.values()):
             explain(str(objections[earlier.attempts[-1]]), call.context.name)
             self.warn_of_appends(earlier.attempts)
@@ -207,13 +206,9 @@ class Recorder:
         valid = self._select_valid(call, [attempt for attempt in earlier.attempts if not objections[attempt]])
         call.attempts = sorted(valid, key=lambda attempt: attempt.task not in self.runs.delivered)
 
-    def _take_earlier(self, call: Call, pieces: Sequence[bytes]) -> EarlierCall | None:
-        earlier = self.runs.take_call(call.key)
-        if earlier is None and call.shared is not None and self.runs.unchecked:
-            earlier = self.runs.take_unchecked_call(_compute_key(*pieces))
-            if earlier is None and len(call.shared.parts) > 1:  # those runs pickled shared arguments with each call
-                _unmatched.add(call.context.name)
-        return earlier
+    def _check_version(self, attempt: Attempt) -> str | None:
+        is_older = attempt.run in self.runs.unchecked and self.runs.local_tasks.is_complete(attempt.task)
+        return _OLDER_RUN if is_older and not self.runs.local_tasks.reuses_unverified else None
 
     def _select_valid(self, call: Call, attempts: Sequence[Attempt]) -> list[Attempt]:
         """Return the attempts whose files and packages are unchanged, the latest first."""
@@ -314,8 +309,6 @@ def _finish() -> None:
 
 def _summarize(runs: Runs) -> None:
     announce_changes(runs, is_final=True)
-    for function in sorted(_unmatched) if runs.expects_calls else ():
-        explain(UNCHECKED_CHUNK, function)
     if _program.reused:
         names = sorted(map(show_path, runs.history.list_restored()))
         NOTICES.add_names("These outputs had changed, and reused calls have restored them", names[:10])

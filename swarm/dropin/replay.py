@@ -12,11 +12,10 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from swarm.content.dropin_format import split_verdict
-from swarm.dropin.calls import Call, SharedChunk
+from swarm.dropin.calls import Call
 from swarm.dropin.files.tracking import LOCK
 from swarm.dropin.lanes.base import Reader
-from swarm.dropin.notices import NOTICES
-from swarm.dropin.recorder import UNCHECKED_CHUNK, Recorder, announce_changes, count_reused, explain
+from swarm.dropin.recorder import Recorder, announce_changes, count_reused, explain
 from swarm.dropin.resuming.records import Reused, TaskKey, is_own_task
 from swarm.dropin.resuming.runs import Attempt
 from swarm.dropin.scheduler import Scheduler
@@ -25,14 +24,6 @@ if TYPE_CHECKING:
     from swarm.dropin.sending.earlier import EarlierResults
 
 _POLL_S: Final = 0.5
-_OLDER_NOTICE: Final = (
-    "Reusing local results of an older version of task-swarm, which did not record all output. "
-    "If some is missing, run the program without --resume."
-)
-_UNCHECKED_NOTICE: Final = (
-    "Reusing results of {}() from an older version of task-swarm, which could miss changes to an object that a chunk "
-    "shares.\nIf the calls change such an object, run the program without --resume."
-)
 
 
 class Replay:
@@ -131,8 +122,6 @@ class Replay:
         shared = chunk[0].shared
         assert shared is not None  # noqa: S101
         self._values.clear()
-        if self._keep_unchecked(chunk, shared):
-            return
         # The calls that each task has finished, by the offset that its first call would now have.
         groups: dict[tuple[TaskKey, int], set[Call]] = collections.defaultdict(set)
         for call in chunk:
@@ -148,18 +137,6 @@ class Replay:
                 if not others:
                     self._give_up(call, "they share an object with a call that is not reused")
                 call.attempts = others
-
-    def _keep_unchecked(self, chunk: Sequence[Call], shared: SharedChunk) -> bool:
-        """Return whether runs without verdicts have finished a whole chunk. No new call may build on a part of one."""
-        calls = [call for call in chunk if call.attempts and call.attempts[0].run in self._recorder.runs.unchecked]
-        finished = [call for call in calls if any(callable(self._find(call, attempt)) for attempt in call.attempts)]
-        if len(finished) == shared.size:
-            NOTICES.add(_UNCHECKED_NOTICE.format(chunk[0].context.name))
-            return shared.accept(0, shared.size, None)
-        for call in calls:
-            self._give_up(call, UNCHECKED_CHUNK if finished else None)
-            call.attempts = ()
-        return False
 
     def _find_result(self, call: Call) -> Reader | None:
         reason = None
@@ -221,8 +198,6 @@ class Replay:
     def _read(self, attempt: Attempt, read: Reader) -> tuple[bool, Any]:
         local_tasks = self._recorder.runs.local_tasks
         if local_tasks.is_complete(attempt.task):
-            if attempt.run in self._recorder.runs.unchecked:
-                NOTICES.add(_OLDER_NOTICE)
             local_tasks.print_output(attempt.task, attempt.offset)
         outcome = read()
         if local_tasks.has_databases(attempt.task):

@@ -17,7 +17,6 @@ from swarm.errors import GapError
 from swarm.pool.log import POOL_LOG
 
 _EXIT_CODE: Final = 4
-
 _functions: Final[weakref.WeakKeyDictionary[BaseException, str]] = weakref.WeakKeyDictionary()
 #: For each function, the last submission of a call that has had a gap, and the last reading of an error.
 _submitted_ns: Final[dict[str, int]] = {}

@@ -27,6 +27,8 @@ else:
     import fcntl
     import resource
 
+#: The counts of read and written bytes are within this much of ``/proc/self/io``.
+COUNTERS_BYTES: Final = 64
 _IS_LINUX: Final = sys.platform == "linux"
 #: Linux accepts one unprivileged change to an autogroup per this interval, across the whole system.
 AUTOGROUP_INTERVAL_S: Final = 0.1
@@ -480,8 +482,17 @@ def count_written_bytes() -> float:
 
     If the system does not tell, the result is NaN, which equals no other count.
     """
+    return _read_counter(3)
+
+
+def count_read_bytes() -> float:
+    """Count what they have read, in the same way. Each count adds ``COUNTERS_BYTES`` to the next."""
+    return _read_counter(1)
+
+
+def _read_counter(index: int) -> float:
     try:
-        data = os.pread(_open_counters(os.getpid()), 64, 0)
+        data = os.pread(_open_counters(os.getpid()), COUNTERS_BYTES, 0)
     except (FileNotFoundError, PermissionError):
         return math.nan
     except OSError:
@@ -489,7 +500,7 @@ def count_written_bytes() -> float:
     if not data.startswith(b"rchar:"):  # a call has closed the descriptor, and may have opened another file
         _open_counters.cache_clear()
         return math.nan
-    return int(data.split()[3])
+    return int(data.split()[index])
 
 
 @functools.cache

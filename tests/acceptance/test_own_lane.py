@@ -284,9 +284,10 @@ def test_resuming_notices_the_files_of_a_directory_that_was_replaced_and_then_ch
 
 def test_an_edited_file_that_only_a_c_library_reads_repeats_the_calls(caller):
     source = """
-        import ctypes, multiprocessing, os
-        def read(number):
-            return int(os.read(ctypes.CDLL(None).open(b"data/%d.xml" % number, os.O_RDONLY), 3))
+        import ctypes, mmap, multiprocessing, os
+        def read(number):  # the kernel does not count the bytes of a mapping
+            file = ctypes.CDLL(None).open(b"data/%d.xml" % number, os.O_RDONLY)
+            return int(mmap.mmap(file, 0, prot=mmap.PROT_READ).read())
         print(multiprocessing.Pool(2).map(read, [1, 2]))
         """
     write_files(caller.directory, {"data/1.xml": "1", "data/2.xml": "2"})

@@ -91,6 +91,7 @@ def _libraries(caller):
 
 def test_only_an_edit_that_calls_can_see_repeats_them(caller):
     caller.variables["SWARM_PROCESSES"] = "1"  # so that every call sees what set_up() has assigned
+    caller.variables["SWARM_REUSE_UNVERIFIED"] = "1"  # compute() runs a command
     values = {name: choices[0] for name, choices in EDITS.items()} | {"idle": ""}
     earlier = None
     for edit in [None, *random.Random(80).sample([*EDITS, *IDLE_EDITS], len(EDITS) + len(IDLE_EDITS))]:
@@ -215,9 +216,8 @@ with multiprocessing.get_context("fork").Pool(2) as pool:
 """
 
 
-def test_new_calls_are_warned_of_a_global_that_reused_calls_have_not_set(caller):
+def test_a_call_that_only_sets_a_global_runs_again(caller):
     assert caller.run_source(SET_UP.format(0), "--resume").returncode == 0
-    assert "scale() reads FACTOR, but the reused calls of" in caller.run_source(SET_UP.format(2), "--resume").stderr
     messages = caller.run_source(SET_UP.format(2), "--resume").stderr
     assert "they set FACTOR for later calls" in messages
     assert "may" not in messages
@@ -242,6 +242,15 @@ def test_calls_that_change_a_global_in_place_for_later_calls_run_again(caller):
     done = caller.run_source(OPTIONS.format(4), "--resume")
     assert done.stdout == "[0, 10, 20, 30]\n"
     assert "Reused the results of 2 of 5 calls" in done.stderr
+
+
+def test_new_calls_do_not_run_without_the_change_that_reused_calls_had_made(caller):
+    caller.variables["SWARM_PROCESSES"] = "1"
+    assert caller.run_source(OPTIONS.format(0), "--resume").stdout == "[]\n"
+    failed = caller.run_source(OPTIONS.format(2), "--resume")
+    assert (failed.returncode, failed.stdout) == (1, "")
+    assert "run the same command again" in failed.stderr
+    assert caller.run_source(OPTIONS.format(2), "--resume").stdout == "[0, 10]\n"
 
 
 LARGE = """

@@ -93,6 +93,22 @@ def resume(home, root):
     return messages
 
 
+def resume_unsandboxed(home, version):
+    """Do the same for calls that ran on the program's own files. Their records are incomplete up to 0.5.0."""
+    if version not in ("0.4.0", "0.5.0"):
+        messages = resume(home, None)
+        assert "Reused the results of 2 of 5 calls." in messages
+        return messages
+    install_metadata(home, swarm.__version__)
+    output, messages = start_program(home, PROJECT, None, "--resume").communicate("\n", TEST_TIMEOUT_S)
+    expected = (home / OUTPUT).read_text() + LATER_OUTPUT
+    lines = [sorted(re.sub(r"mark='\w*'", "mark=", text).splitlines()) for text in (output, expected)]
+    assert lines[0] == lines[1], messages
+    assert "run again, because an older version" in " ".join(messages.split())
+    assert "Reused" not in messages
+    return messages
+
+
 def check_files(home):
     files = {path.stem: path.read_text() for path in (home / "project/results").iterdir()}
     assert files == {tea: f"<p>{price}</p>" for tea, price in PRICES.items()}
@@ -105,10 +121,7 @@ def test_run_in_place_resumes_from_its_private_root(version, tmp_path):
     for notices in home.glob(".local/state/task-swarm/notices/*"):  # a warm run does not report the host's mode
         notices.unlink()
 
-    messages = resume(home, None)
-
-    assert "joined in place" in messages
-    assert "Reused the results of 2 of 5 calls." in messages
+    assert "joined in place" in resume_unsandboxed(home, version)
 
 
 @pytest.mark.sandbox
@@ -166,10 +179,7 @@ def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_pat
 
 @pytest.mark.sandbox
 def test_local_run_resumes(release, homes):
-    messages = resume(homes / "local", None)
-
-    assert "Reused the results of 2 of 5 calls." in messages
-    assert ("Reusing local results of an older version" in messages) == (release in ("0.4.0", "0.5.0"))
+    resume_unsandboxed(homes / "local", release)
 
 
 @pytest.mark.usefixtures("tasks")

@@ -27,6 +27,7 @@ from swarm.dropin.guest.budget import EVENT_S, Budget
 from swarm.dropin.guest.hooks import Hooks
 from swarm.dropin.guest.observations import Observations
 from swarm.dropin.guest.printing import Printing
+from swarm.dropin.guest.reads import Reads
 from swarm.dropin.resuming.records import (
     ABSENT,
     NOT_A_FILE,
@@ -82,6 +83,7 @@ class LocalRecorder(FileRecorder):
         #: The files that the task has changed, but that are not its outputs, such as bytecode.
         self._changed: Final[set[bytes]] = set()
         self.printing: Final = Printing(budget)
+        self.reads: Final = Reads()
         self.observations: Final = Observations(budget, started_ns, save)
         self._budget: Final = budget
         self._started_ns: Final = started_ns
@@ -125,6 +127,7 @@ class LocalRecorder(FileRecorder):
         hooks.install(is_remote=is_remote)
         self._budget.on_spent.append(hooks.remove)
         self.printing.install()
+        self.reads.install()
         # pickle looks the function up in posix.
         os.write = posix.write = Announcer(os.write, self.printing.note_direct_write)
 
@@ -155,6 +158,7 @@ class LocalRecorder(FileRecorder):
             self.observations.start_call(call)
             self._call = call
             if not self.is_supervised:
+                self.reads.start_call()
                 self._note_arguments(call)
             self._budget.spend(thread_time() - started_at)
             self._budget.start_call()
@@ -171,6 +175,7 @@ class LocalRecorder(FileRecorder):
         self._budget.end_call()
         if self._has_moved:
             self._note_arguments(call)
+        self.reads.end_call(self._may_read_more)
         if self._trees:
             self._examine_trees()
         if self._named:
@@ -195,6 +200,7 @@ class LocalRecorder(FileRecorder):
             self.printing.note_direct_write()
         elif not isinstance(args[0], int) and (args[2] & os.O_APPEND or not self._budget.is_spent):
             flags = args[2]
+            self.reads.allow(args[0], flags)
             if flags & os.O_APPEND:  # if "a+" counted as a read, each append would make the other calls append again
                 flags = os.O_WRONLY | os.O_APPEND
             elif flags & os.O_EXCL and b".pyc." in (name := os.fsencode(args[0])):  # an import removes the last suffix
@@ -315,6 +321,7 @@ class LocalRecorder(FileRecorder):
         if self._budget.is_spent:
             return
         name = os.fsencode(path)
+        self.reads.allow(path)
         if self._named.get(path) is None:
             self._named[path] = identify(name, math.inf)
         is_tree = self._named[path] == NOT_A_FILE or (self._named[path] == ABSENT and glob.has_magic(path))
@@ -330,6 +337,15 @@ class LocalRecorder(FileRecorder):
                 with contextlib.suppress(OSError):  # the working directory is gone
                     if is_user_path(path := os.path.abspath(text)):
                         self._named.setdefault(path, identify(os.fsencode(path), math.inf) if exists else None)
+                        self.reads.allow(path)
+
+    def _may_read_more(self) -> bool:
+        """Return whether the sizes of known files do not limit a call's reads, as when it has kept one open."""
+        for descriptor in glob.glob("/proc/self/fd/*"):
+            with contextlib.suppress(OSError):  # the listing's own descriptor is closed
+                if self.observations.find_read(os.readlink(descriptor)) != ABSENT:
+                    return True
+        return bool(self.commands or self.databases or self._trees)
 
     def _examine_trees(self) -> None:
         """Count all members of each named directory or pattern, unless the call has written or chosen some."""

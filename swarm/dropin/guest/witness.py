@@ -206,6 +206,7 @@ class Witness:
             surplus_bytes=math.nan if is_unlisted or record.has_background_job else 0,
             is_opaque=self.files.has_commands or surplus_bytes != 0 or has_mapped,
             is_explained=not (self.files.has_commands or is_untraced or has_mapped),
+            has_untraced_reads=self.files.reads.is_untraced,
         )
 
     def _count_surplus(self, written: dict[bytes, Identity]) -> float:

@@ -18,7 +18,6 @@ from swarm.dropin.guest.own import Invocation
 from swarm.dropin.imitation.effects import Effects
 from swarm.dropin.imitation.settings import DIGEST_BYTES, find_difference, record_settings
 from swarm.dropin.names import unwrap_partial
-from swarm.dropin.notices import NOTICES
 from swarm.dropin.pickles.globals import Globals
 from swarm.dropin.pickles.snapshot import Global
 from swarm.dropin.pickles.state import State
@@ -26,6 +25,7 @@ from swarm.dropin.pool import PoolSettings
 from swarm.dropin.recorder import digest_value, note_generator
 from swarm.dropin.resuming.records import Prepares, Settings
 from swarm.dropin.resuming.runs import Attempt
+from swarm.errors import SwarmError
 
 
 @attrs.define(eq=False, slots=False)
@@ -79,7 +79,7 @@ class Inheritance:
             function = self._find_function(call.context.name, invocation[0])
             self._update_settings(sent)
             call.state = self._settings.digest + self._digest_setters(function)
-        self._pool.recorder.identify(call, functools.partial(self._find_objection, call))
+        self._pool.recorder.identify(call, functools.partial(self._find_objection, call, function))
         function.history = hashlib.sha256(function.history + call.key + call.state[DIGEST_BYTES:]).digest()
         function.is_reused |= bool(call.attempts)
 
@@ -119,14 +119,18 @@ class Inheritance:
                 setter.is_followed = True
                 self._runs.journal.add(Prepares(setter.name, str(min(setter.written))))
             histories.append(setter.history)
-            if setter.is_reused and _warn_of_unset_globals(setter, function):
-                histories.append(os.urandom(DIGEST_BYTES))  # such a result must not pass for one that had them
+            if setter.is_reused and (names := setter.written & (function.effects.read - function.written)):
+                raise SwarmError(
+                    f"{function.name}() reads {min(names)}, but the reused calls of {setter.name}() have not set it",
+                    hint="run the same command again, and it will repeat those calls",
+                )
         return digest_value(histories)[:DIGEST_BYTES] if histories else b""
 
-    def _find_objection(self, call: Call, attempt: Attempt) -> str | None:
+    def _find_objection(self, call: Call, function: _Function, attempt: Attempt) -> str | None:
         if self._is_serial:
             return "their pool has one process, in which calls can build on each other"
-        if name := self._runs.preparing.get(call.context.name):
+        unread = set() if self._is_loky else function.effects.assigned - function.effects.read
+        if name := self._runs.preparing.get(call.context.name) or min(map(str, unread), default=None):
             return f"they set {name} for later calls"
         if attempt.state in (b"", call.state):
             return None
@@ -144,14 +148,3 @@ def _find_effects(function: object) -> Effects:
     with contextlib.suppress(Exception):  # the program's objects may raise anything
         return Effects(function)
     return Effects(None)
-
-
-def _warn_of_unset_globals(setter: _Function, reader: _Function) -> bool:
-    """Warn if a function reads a global that reused calls would have set, and return whether it does."""
-    names = setter.written & (reader.effects.read - reader.written)
-    if names:
-        NOTICES.add(
-            f"Results may differ: {reader.name}() reads {min(names)}, but the reused calls of {setter.name}() have "
-            "not set it.\nTo repeat all calls, run the program without --resume."
-        )
-    return bool(names)

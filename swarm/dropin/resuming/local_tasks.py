@@ -46,7 +46,7 @@ _CHEAP_S: Final = 0.001
 #: SQLite keeps these beside a database while a process uses it.
 _DATABASE_SUFFIXES: Final = (b"-journal", b"-shm", b"-wal")
 _UNVERIFIED_VARIABLE: Final = "SWARM_REUSE_UNVERIFIED"
-_UNVERIFIED_HINT: Final = f"If their inputs and outputs are unchanged, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
+UNVERIFIED_HINT: Final = f"If their inputs and outputs are unchanged, set {_UNVERIFIED_VARIABLE}=1 to reuse them"
 
 
 @attrs.define
@@ -170,10 +170,10 @@ class LocalTasks:
         if task in self._tasks and (objection := self._tasks[task][0].objection):
             return escape_line(objection)
         if task in self._unverified:
-            cause = "they ran a command, or wrote data that could not be traced to a file"
+            cause = "they ran a command, or read or wrote data that could not be traced to a file"
             if self._tasks[task][0].has_background_job:
                 cause = "a process was left running in the background, and its writes could not be traced"
-            return f"{cause}.\n{_UNVERIFIED_HINT}"
+            return f"{cause}.\n{UNVERIFIED_HINT}"
         return "their output was not recorded"
 
     def begin_submission(self, *, starts_map: bool) -> None:
@@ -231,7 +231,7 @@ class LocalTasks:
         read += record.read
         self._tasks[record.task] = (record, run, len(read))
         has_unlisted_outputs = record.surplus_bytes or record.found or not record.has_found_all
-        is_untraced = record.is_opaque and not record.is_explained
+        is_untraced = record.has_untraced_reads or (record.is_opaque and not record.is_explained)
         if (has_unlisted_outputs or is_untraced) and not self.reuses_unverified:
             self._unverified.add(record.task)
         for path, tail in record.tails.items():

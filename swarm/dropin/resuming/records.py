@@ -230,6 +230,8 @@ class Witnessed(_Record, frozen=True):
     is_opaque: bool = False
     #: It has run no command, and a database or a shared log can explain its writes. Journals up to 0.7.0 lack this.
     is_explained: bool = False
+    #: Its process has read more than its known inputs hold.
+    has_untraced_reads: bool = False
 
 
 class Returned(_Record, frozen=True):

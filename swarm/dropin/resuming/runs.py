@@ -81,7 +81,7 @@ class Runs:
         uses: The shared files on which their calls depend, if their workers have reported that.
         changed_packages: For each earlier run, a package that no longer has the same version, or None.
         changed_variables: For each earlier run with added hosts, the variables that differ now.
-        unchecked: The earlier runs that have not compared the objects which a chunk shares.
+        unchecked: The runs of versions up to 0.5.0, which did not record all output of local calls.
         settings: Those of all runs, by their digest.
         preparing: The functions whose calls have set a global for others in an earlier run, each with its name.
     """
@@ -144,10 +144,6 @@ class Runs:
     def take_call(self, key: bytes) -> EarlierCall | None:
         calls = self._calls.get(key)
         return calls.pop() if calls else None
-
-    def take_unchecked_call(self, key: bytes) -> EarlierCall | None:
-        calls = self._calls.get(key)
-        return calls.pop() if calls and all(one.run in self.unchecked for one in calls[-1].attempts) else None
 
     def find_difference(self, definition: Defined) -> str | None:
         """Return something that a function depends on, and that has changed since the latest of the closest runs."""

@@ -43,6 +43,7 @@ def _set_next_id(info: int, seed: int) -> None:
     import ctypes  # these load while bubblewrap mounts its files
     import fcntl
     import json
+    import threading
 
     with open(info, "rb") as file:
         init = json.load(file)["child-pid"]
@@ -59,8 +60,6 @@ def _set_next_id(info: int, seed: int) -> None:
         with open("/proc/sys/kernel/ns_last_pid", "wb") as file:
             file.write(b"%d" % (_MARGIN + seed * _STRIDE % count))
     except OSError:  # the kernel lacks the file, or a container has made it read-only
-        import threading
-
         for _ in range(seed * _STRIDE % _MAX_USED):
             thread = threading.Thread()
             thread.start()

@@ -180,7 +180,7 @@ def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
 
 
 @pytest.mark.slow
-def test_only_whole_chunks_of_an_older_version_are_reused(tmp_path):
+def test_the_chunks_of_an_older_version_run_again(tmp_path):
     (tmp_path / "main.py").write_text(OLDER_JOURNAL + RESUMED)
     for number in range(5):
         (tmp_path / f"{number}.txt").write_text("1")
@@ -190,8 +190,7 @@ def test_only_whole_chunks_of_an_older_version_are_reused(tmp_path):
     (tmp_path / "5.txt").write_text("10")
     values, messages = run(tmp_path, *SWARM, "--resume")
     assert values == [1, 2, 3, 1, 2, 12]
-    assert "from an older version" in messages
-    assert "Reusing 3 of 6 results;" in messages
+    assert "No results are reused" in messages
 
 
 @pytest.mark.parametrize("last", [(3, "c"), ([], "c"), (3,)])

@@ -174,6 +174,35 @@ def test_only_a_call_with_a_command_or_an_unknown_write_runs_again(record):
     assert found == KNOWN_WRITES
 
 
+READERS = """
+import ctypes, os, pathlib, sqlite3, zipfile
+libc = ctypes.CDLL(None)
+def load(name):
+    file = libc.open(name.encode(), 0)
+    libc.read(file, ctypes.create_string_buffer(100), 100)
+    libc.close(file)
+pathlib.Path("rows").write_text("row\\n" * 20_000)
+pathlib.Path(".rate").write_text("2")
+"""
+KNOWN_READS = [
+    "import decimal, numpy, helper; from lxml import etree",
+    "open('rows').read(); open('rows').read(); os.cpu_count(); time.localtime()",
+    "numpy.savez('a', *numpy.ones((50, 99))); dict(numpy.load('a.npz'))",
+    "numpy.save('b', numpy.ones(9)); numpy.load('b.npy')",
+    "kept = open('rows')",
+    "kept.read()",
+    "kept.close()",
+    "load(os.path.expanduser('.rate'))",
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("read", ["load('.rate')", "import csv, mmap; load('.rate'); open('new', 'w').write('1')"])
+def test_calls_run_again_once_their_process_has_read_an_unknown_file(record, read):
+    finished = [one for one in record(*KNOWN_READS, read, "pass", before=READERS) if isinstance(one, Witnessed)]
+    assert [one.has_untraced_reads for one in finished] == [False] * len(KNOWN_READS) + [True, True]
+
+
 def test_a_call_with_a_command_is_reused_only_on_request(record, monkeypatch):
     records = [Started(0, {}), *record("subprocess.run(['cp', 'main.py', 'copy.txt'])")]
     tasks = load(records)
