@@ -295,7 +295,7 @@ MISSING_LOCALE: Final = Obstacle(
 )
 MISSING_PACKAGE: Final = Obstacle("package", "it uses {}, which workers cannot install", is_final=True)
 UNSENT_PACKAGE: Final = Obstacle(
-    "package", "it ran without packages that you have:\n  {}", "Run the program again, to send those that can be."
+    "package", "it ran without packages that you have:\n  {}", "Import them by name in the function."
 )
 PARTIAL_REPORT: Final = Obstacle("partial", "it looked for too many things that its worker lacks", is_doubt=True)
 NO_ROOM: Final = Obstacle(

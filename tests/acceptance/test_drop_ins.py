@@ -488,7 +488,7 @@ def nest():
         return executor.submit(abs, -1).result(), pool.map(abs, [-2])
 with swarm.ProcessPoolExecutor(2, name="imported") as executor, multiprocessing.Pool() as pool:
     print(list(executor.map(make(1), [1, 2])), pool.apply(nest))
-with joblib.parallel_config("swarm", with_local=False):
+with joblib.parallel_config("swarm", with_local=False, accept_gaps=True):  # the index lacks NumPy
     print(joblib.Parallel(n_jobs=2)(joblib.delayed(__import__("socket").gethostname)() for _ in range(2)))
 """
     done = caller.run(sys.executable, "-c", source)

@@ -154,7 +154,8 @@ def in_thread(function, *args):
 logging.basicConfig(filename="log")
 """
 KNOWN_WRITES = [
-    "print(1); print(2, file=sys.stderr); import helper, joblib",
+    "print(1); print(2, file=sys.stderr); import helper",
+    "import joblib",
     "open('new', 'w').write('text'); open('lines', 'a').write('text' * 100); logging.error('text')",
     "numpy.save('a', numpy.ones(9))",
     "numpy.save('c', numpy.ones(9)); os.replace('c.npy', 'd.npy')",
@@ -165,7 +166,7 @@ KNOWN_WRITES = [
 @pytest.mark.slow
 def test_only_a_call_with_a_command_or_an_unknown_write_runs_again(record):
     # Reading a library from the disk is a major fault, which looks like a new mapping. This puts them in the cache.
-    subprocess.run([sys.executable, "-c", "import joblib"], check=True)
+    subprocess.run([sys.executable, "-c", "import joblib, numpy"], check=True)
     unknown = ["save('unnamed')", "in_thread(save, '.hidden')", "os.system('true')"]
     unknown.append("save('hidden_by_size'); open('sparse', 'w').truncate(9)")
     calls = [*KNOWN_WRITES, *unknown, "logging.error('text'); print(1); save('unnamed')"]
