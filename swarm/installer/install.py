@@ -39,10 +39,15 @@ _CHECKED_MODULES: Final = (
     "swarm.cli.worker.installed",
     "swarm.worker.start",
     "swarm.crawler.parsing.parser_process",
-    "libp2p",
+    "swarm.peer.node",
 )
 #: The CAs of Debian, Fedora and macOS. This Python's OpenSSL would look only in the directory where it was built.
-_CA_BUNDLES: Final = ("/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem")
+_CA_BUNDLES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+)
 #: The root's code, and the tests, sources and lists of hardware vendors that wheels include. They take 30 MB.
 _UNUSED_DIRECTORIES: Final = ("bin", "rendezvous", "*/tests", "Crypto/SelfTest")
 _UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx", "netaddr/eui/*.txt")

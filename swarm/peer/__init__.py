@@ -11,6 +11,7 @@ import contextlib
 import importlib.metadata
 
 from swarm.errors import ConfigurationError
+from swarm.peer.resolver import patch_resolver_on_import
 from swarm.process.extras import LIBP2P_VERSION, format_libp2p_install
 
 
@@ -25,3 +26,4 @@ def check_version(found: str) -> None:
 
 with contextlib.suppress(importlib.metadata.PackageNotFoundError):  # some modules work without libp2p
     check_version(importlib.metadata.version("libp2p"))
+patch_resolver_on_import()

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 
 import pytest
 
 from harness.network.netns import new_namespace
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene, noop, until
+from harness.scene import RootApi, Scene, command, free_port, noop, until
 from harness.services.nginx import nginx_command
 from harness.sites import open_site, reply
 
@@ -108,3 +109,24 @@ def test_gossip_resumes_after_a_restart_with_a_corrected_clock(scene):
         return json.loads((alice.data / "status.json").read_text()).get("tasks_by_gossip")
 
     until(arrives_by_gossip, "a task to arrive by gossip")
+
+
+@pytest.mark.netns
+def test_root_and_worker_use_gossip_without_a_name_server(scene):
+    def start(name, program, *arguments):
+        script = 'mount --bind /dev/null /etc/resolv.conf && exec "$@"'
+        return scene.start(name, ["unshare", "--mount", "sh", "-c", script, "sh", *command(program), *arguments])
+
+    ready_file = scene.directory / "ready.json"
+    options = ("--bind", f"127.0.0.1:{free_port()}", "--ready-file", str(ready_file), "--mdns", "off")
+    root = start("root", "swarm-root", "run", "--data", str(scene.directory / "root"), *options)
+    ready = json.loads(until(lambda: ready_file.exists() and ready_file.read_text(), "the root", guard=[root]))
+    api = RootApi(ready["door"], Path(ready["operator_key_file"]).read_text().strip())
+    scene.closing.callback(api.close)
+    options = ("--data", str(scene.directory / "alice"), "--want", "off", "--mdns", "off")
+    alice = start("alice", "swarm-worker", ready["join_link"], *options)
+    until(lambda: any(worker.get("gossip") for worker in api.workers()), "alice to hear gossip", guard=[alice])
+
+    job = api.submit([noop()])["job"]
+    assert api.wait_done(job)["counts"] == {"completed": 1}
+    assert [task["via"] for task in api.tasks_of(job)] == ["offer"]
