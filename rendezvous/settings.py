@@ -24,11 +24,11 @@ from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bin
 from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, allows_plain_http, secure_url, to_https
 from swarm.process.settings import (
     amount_wei,
-    bytes_size,
     choice,
     count,
     directory,
     duration_s,
+    limit_bytes,
     number,
     setting,
     switch,
@@ -248,7 +248,7 @@ class RootSettings:
     max_disk: int | None = setting(
         "disk space limit for stored results, such as 500GB; unlimited by default",
         default=None,
-        parse=bytes_size,
+        parse=limit_bytes,
     )
     archive_after: float = setting(
         "time after which a finished task is compressed into an archive record; 0 disables archiving",

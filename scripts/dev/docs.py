@@ -133,6 +133,7 @@ def _help(context: click.Context) -> Iterator[str]:
 def settings() -> Iterator[str]:
     yield "# Settings"
     yield "\nOptions override environment variables, which override defaults. An unknown name is an error."
+    yield "The variables that Kubernetes sets for a Service, such as `SWARM_ROOT_SERVICE_HOST`, are ignored."
     yield "An on/off option without a value means `on`."
     for program, section, prefix in (
         ("swarm-worker", WorkerSettings, ENVIRONMENT_PREFIX),

@@ -166,6 +166,7 @@ def read_memory_limit(filesystem: Path = Path("/")) -> int:
     if sys.platform == "win32":
         return int(psutil.virtual_memory().total)
     limits = _read_group_limits(filesystem, "memory", ["memory.max"], ["memory.limit_in_bytes"])
+    limits += _read_group_limits(filesystem, "memory", ["memory.high"], [])  # above it, processes are throttled
     installed_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     allocated_bytes = read_allocated_memory(os.environ) or installed_bytes
     return min(installed_bytes, allocated_bytes, *(numbers[0] for numbers in limits))
@@ -191,7 +192,7 @@ def _read_group_limits(filesystem: Path, controller: str, v2_names: list[str], v
         for ancestor in (group, *group.parents):
             with contextlib.suppress(OSError, ValueError):  # the files are missing, or the limit is "max"
                 numbers = [int(word) for name in names for word in (mount / ancestor / name).read_text().split()]
-                if len(numbers) >= len(v1_names) and numbers[0] > 0:  # version 1 has -1 for no quota
+                if numbers and len(numbers) >= len(v1_names) and numbers[0] > 0:  # version 1 has -1 for no quota
                     limits.append(numbers)
     return limits
 

@@ -45,6 +45,13 @@ OTHER_VARIABLES: Final = frozenset(
     }
 )
 
+#: Kubernetes gives each pod these for every Service, such as one named ``swarm-root``. This matches ``NAME=VALUE``.
+_KUBERNETES_VARIABLE: Final = re.compile(
+    r"\w+_(SERVICE_HOST=|SERVICE_PORT\w*=|PORT=(tcp|udp|sctp)://|PORT_\d+_(TCP|UDP|SCTP)\w*=)"
+)
+#: A smaller limit without a unit was probably meant in megabytes or gigabytes.
+_MIN_BARE_LIMIT_BYTES: Final = 1_000_000
+
 _METADATA: Final = "swarm_setting"
 _BYTE_UNITS: Final = {
     "": 1,
@@ -231,7 +238,7 @@ def load(
     variables = {declaration.variable for declaration in settings} | OTHER_VARIABLES | set(other_variables)
     for name in environment:
         if name.startswith(prefix) and name not in variables and not name.startswith(tuple(other_prefixes)):
-            raise _unknown_name_error("environment variable", name, variables)
+            _reject_variable(name, environment[name], variables)
     values: dict[str, Any] = {}
     for declaration in settings:
         argument = given.get(declaration.field)
@@ -251,6 +258,23 @@ def load(
         elif declaration.in_data_home:
             values[declaration.field] = _in_data_home(declaration.default, environment)
     return section(**values)
+
+
+def _reject_variable(name: str, value: str, known: Collection[str]) -> None:
+    """Raise an error for an unknown variable, unless Kubernetes has set it."""
+    if not _KUBERNETES_VARIABLE.match(f"{name}={value}"):
+        raise _unknown_name_error("environment variable", name, known)
+
+
+def list_comment_warnings(
+    section: type, environment: Mapping[str, str], *, prefix: str = ENVIRONMENT_PREFIX
+) -> list[str]:
+    """Return a warning for each variable that seems to end in a comment. systemd and Docker keep those in a value."""
+    return [
+        f"{declaration.variable} is used as written, with the comment after it"
+        for declaration in declared(section, prefix=prefix)
+        if re.search(r"\s#(\s|[^\W\d])", environment.get(declaration.variable, ""))
+    ]
 
 
 def split_values(variable: str) -> list[str]:
@@ -376,6 +400,15 @@ def duration_s(given: str) -> float:
 def bytes_size(given: str) -> int:
     """Parse a size such as 4096, 500MB or 10GiB into bytes."""
     return int(_parse_with_unit(given, _BYTE_UNITS, "a size such as 500MB or 10GiB"))
+
+
+@_with_metavar("SIZE")
+def limit_bytes(given: str) -> int:
+    """Parse a limit on memory, disk space or traffic. A small number needs a unit."""
+    size_bytes = bytes_size(given)
+    if not given.strip()[-1].isalpha() and 0 < float(given) < _MIN_BARE_LIMIT_BYTES:
+        raise ValueError(f"a size with a unit, such as {given.strip()}MB or {given.strip()}GB")
+    return size_bytes
 
 
 @_with_metavar("AMOUNT")

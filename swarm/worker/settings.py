@@ -12,7 +12,18 @@ import attrs
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.hours import Hours, parse_window
 from swarm.net.bind import Bind, parse_bind
-from swarm.process.settings import amount_wei, bytes_size, choice, count, directory, duration_s, setting, switch, text
+from swarm.process.settings import (
+    amount_wei,
+    bytes_size,
+    choice,
+    count,
+    directory,
+    duration_s,
+    limit_bytes,
+    setting,
+    switch,
+    text,
+)
 from swarm.process.xdg import locate_default_data_home
 
 if TYPE_CHECKING:
@@ -140,7 +151,7 @@ class WorkerSettings:
         "disk space limit for results, inputs and the packages of sent code",
         option="max-disk",
         default=10 * 1000**3,
-        parse=bytes_size,
+        parse=limit_bytes,
         unit="bytes",
     )
     max_body_bytes: int = setting(
@@ -235,7 +246,7 @@ class WorkerSettings:
         "stop taking tasks after receiving and sending this much in a calendar month, such as 50GB",
         option="monthly-traffic",
         default=None,
-        parse=bytes_size,
+        parse=limit_bytes,
     )
     hours: Hours | None = setting(
         "take tasks only at these times of day, such as 22:00-07:00 or Europe/Berlin,22:00-07:00",
@@ -295,7 +306,7 @@ class WorkerSettings:
         "memory limit for all processes that run functions together, such as 4GB; above it, one is killed",
         option="max-memory",
         default=None,
-        parse=bytes_size,
+        parse=limit_bytes,
     )
     send_output: bool = setting(
         "send the end of what each function prints to its caller, with secrets masked", default=False, parse=switch

@@ -53,6 +53,8 @@ def test_memory_limit_is_the_lowest_of_the_groups(tmp_path):
     assert read_memory_limit(tmp_path) > 5000
     (group.parent / "memory.max").write_text("5000\n")
     assert read_memory_limit(tmp_path) == 5000
+    (group / "memory.high").write_text("4000\n")
+    assert read_memory_limit(tmp_path) == 4000
 
 
 @pytest.mark.parametrize(

@@ -20,6 +20,7 @@ from swarm.process.settings import (
     declared,
     directory,
     duration_s,
+    list_comment_warnings,
     load,
     setting,
     switch,
@@ -186,3 +187,41 @@ def test_every_declaration_has_an_option_a_variable_and_help() -> None:
 )
 def test_is_loopback_only(addresses: tuple[str, ...], expected: bool) -> None:
     assert is_loopback_only(addresses) is expected
+
+
+@pytest.mark.parametrize(
+    ("section", "prefix", "service"),
+    [(RootSettings, "SWARM_ROOT_", "SWARM_ROOT"), (WorkerSettings, "SWARM_", "SWARM_WORKER")],
+)
+def test_variables_of_a_kubernetes_service_are_ignored(section: type, prefix: str, service: str) -> None:
+    variables = {
+        "SERVICE_HOST": "10.96.0.12",
+        "SERVICE_PORT": "8765",
+        "SERVICE_PORT_HTTP": "8765",
+        "PORT": "tcp://10.96.0.12:8765",
+        "PORT_8765_TCP": "tcp://10.96.0.12:8765",
+        "PORT_8765_TCP_ADDR": "10.96.0.12",
+        "MDNS_PORT_5353_UDP_PROTO": "udp",
+    }
+    environment = {f"{service}_{name}": value for name, value in variables.items()}
+    assert load(section, {}, environment, prefix=prefix) == load(section, {}, {}, prefix=prefix)
+
+    with pytest.raises(ConfigurationError, match=f"unknown environment variable {service}_PORT"):
+        load(section, {}, {f"{service}_PORT": "8765"}, prefix=prefix)
+
+
+@pytest.mark.parametrize("name", ["MAX_MEMORY", "MONTHLY_TRAFFIC", "MAX_DISK"])
+def test_small_limit_needs_a_unit(name: str) -> None:
+    def read(value: str) -> int:
+        return getattr(load(WorkerSettings, {}, {f"SWARM_{name}": value}), f"{name.lower()}_bytes")
+
+    assert [read("4GB"), read("4000000000"), read("4096B")] == [4 * 10**9, 4 * 10**9, 4096]
+    with pytest.raises(ConfigurationError, match="'4' is not a size with a unit, such as 4MB or 4GB"):
+        read("4")
+
+
+def test_comment_after_a_variable_gets_a_warning() -> None:
+    environment = {"SWARM_LABEL": "gpu # card", "SWARM_NAME": "PC #2", "SWARM_REGION": "eu#1", "OTHER": "a # b"}
+    assert list_comment_warnings(WorkerSettings, environment) == [
+        "SWARM_LABEL is used as written, with the comment after it"
+    ]
