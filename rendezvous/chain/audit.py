@@ -2,16 +2,19 @@
 
 Every completed intent must have an event, every event must have an intent, and the totals must match. The audit reads
 the contract's events in windows, starting at the block where this ledger first used the key. It saves a checkpoint
-while it finds no difference, so that it reads each block once.
+while it finds no difference, so that it reads each block once. If a node needs very many queries for that, the
+audit skips the blocks in which the payer was idle.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import copy
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from typing import Final, ParamSpec, TypeVar
 
 import attrs
 import msgspec
@@ -19,15 +22,25 @@ import msgspec
 from rendezvous.chain.compose import chain_task
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
+from rendezvous.chain.idle_blocks import PayerState, count_step_windows, fetch_state, find_idle_end
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.money.ops import Intent, IntentKind, IntentState, SaveAudit
 from rendezvous.money.reader import MAX_NONCES, MoneyReader, TransactionStatus, read_money
+from swarm.errors import RpcError
+from swarm.eth.json_rpc import is_rate_limited
 from swarm.model import Address, Wei
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 #: A checkpoint stays this far behind the final block, so that a deep reorg rarely makes the audit start over.
 CHECKPOINT_DEPTH_BLOCKS: Final = 64
 #: The most log queries that are repeated after an error.
 WINDOWS_PER_CHECKPOINT: Final = 50
+#: Up to this many log queries are cheap enough to read every block.
+MAX_PLAIN_WINDOWS: Final = 250
+#: The waits after consecutive rejections by a provider's rate limit. They also leave capacity for payments.
+RATE_LIMIT_DELAYS_S: Final = (5.0, 10.0, 20.0, 40.0, 80.0)
 #: Events that settle a task.
 _SETTLEMENT_EVENTS: Final = {"TaskCompleted", "TaskFailed", "TaskRefunded"}
 _EXPECTED_STATES: Final = {
@@ -97,16 +110,21 @@ class _Progress:
 class Auditor:
     """The auditor for one payer."""
 
-    def __init__(self, ledger: Ledger, chain: PayerOnChain) -> None:
+    def __init__(
+        self, ledger: Ledger, chain: PayerOnChain, *, sleep: Callable[[float], Awaitable[None]] = asyncio.sleep
+    ) -> None:
         self._ledger: Final = ledger
         self._chain: Final = chain
+        self._sleep: Final = sleep
+        #: The log queries that come before the next search for idle blocks.
+        self._windows_until_search = 0
 
     async def audit(self) -> AuditReport:
         """Compare the ledger's completed intents with the chain, starting at the last checkpoint."""
         sender = await read_money(self._ledger, MoneyReader.sender, self._chain.payer)
         if sender is None:
             return AuditReport()
-        started_at, final = self._ledger.now(), max(sender.since_number, await self._chain.final())
+        started_at, final = self._ledger.now(), max(sender.since_number, await self._retry(self._chain.final))
         progress = await self._load_checkpoint(final) or _Progress(
             AuditReport(block=sender.since_number, balance_wei=sender.since_balance_wei)
         )
@@ -116,7 +134,7 @@ class Auditor:
         checkpoint, is_settled = await self._read_windows(progress, sent, final - CHECKPOINT_DEPTH_BLOCKS, saves=True)
         await self._read_windows(progress, sent, final, saves=False)
         report.differences += await self._check_unmined_intents(progress, final)
-        balance_wei = await self._chain.balance_wei(final)
+        balance_wei = await self._retry(self._chain.balance_wei, final)
         if balance_wei != report.balance_wei:
             report.differences.append(
                 f"the escrow balance is {balance_wei} wei, but its events add up to {report.balance_wei}"
@@ -132,8 +150,8 @@ class Auditor:
         report, windows = progress.report, 0
         final = sorted({(each.mined_number or 0, each.nonce) for each in sent.values() if each.final})
         while report.block < last:
-            first, end = report.block + 1, min(last, report.block + self._chain.window_blocks)
-            events = await self._chain.events(first, end)
+            first = report.block + 1
+            end, events = await self._retry(self._fetch_window, report.block, last)
             by_nonce: defaultdict[int, list[ContractEvent]] = defaultdict(list)
             for _, nonce in final[bisect_left(final, (first, 0)) : bisect_left(final, (end + 1, 0))]:
                 by_nonce[nonce] = []
@@ -152,6 +170,37 @@ class Auditor:
                 await self._save_checkpoint(progress)
         return copy.deepcopy(progress), saves
 
+    async def _fetch_window(self, start: int, last: int) -> tuple[int, list[ContractEvent]]:
+        """Return the last block and the events of a range that follows block ``start``."""
+        if self._windows_until_search <= 0 and last - start > MAX_PLAIN_WINDOWS * self._chain.window_blocks:
+            channels = await read_money(self._ledger, MoneyReader.all_channels, self._chain.payer)
+            payees = [channel.payee for channel in channels]
+            self._windows_until_search = count_step_windows(payees)
+
+            async def read_state(block: int) -> PayerState:
+                return await self._retry(fetch_state, self._chain, payees, block)
+
+            with contextlib.suppress(RpcError):  # without old states, the logs are read
+                step_blocks = self._windows_until_search * self._chain.window_blocks
+                idle_end = await find_idle_end(read_state, start, last, step_blocks=step_blocks)
+                if idle_end > start:
+                    return idle_end, []
+        end = min(last, start + self._chain.window_blocks)
+        events = await self._chain.events(start + 1, end)
+        self._windows_until_search -= 1
+        return end, events
+
+    async def _retry(self, query: Callable[P, Awaitable[T]], *args: P.args, **kwargs: P.kwargs) -> T:
+        """Run a query, and repeat it while the node's rate limit rejects it."""
+        for delay_s in RATE_LIMIT_DELAYS_S:
+            try:
+                return await query(*args, **kwargs)
+            except RpcError as exc:
+                if not is_rate_limited(exc):
+                    raise
+            await self._sleep(delay_s)
+        return await query(*args, **kwargs)
+
     async def _load_checkpoint(self, final: int) -> _Progress | None:
         """Return the saved progress, unless a reorg has replaced its block."""
         saved = await read_money(self._ledger, MoneyReader.audit_checkpoint, self._chain.payer)
@@ -165,7 +214,7 @@ class Auditor:
             await self._ledger.call(SaveAudit(sender=self._chain.payer, number=number, hash=block_hash, totals=totals))
 
     async def _fetch_hash(self, number: int) -> str | None:
-        block = await self._chain.rpc.call("eth_getBlockByNumber", hex(number), False)
+        block = await self._retry(self._chain.rpc.call, "eth_getBlockByNumber", hex(number), False)
         return None if block is None else str(block["hash"])
 
     async def _compare(self, by_nonce: dict[int, list[ContractEvent]], differences: list[str]) -> set[bytes]:
@@ -201,7 +250,8 @@ class Auditor:
         while page := await read_money(self._ledger, MoneyReader.unconfirmed_intents, self._chain.payer, after=after):
             done = [intent for intent in page if intent.state is IntentState.DONE]
             done = [intent for intent in done if (intent.done_at or 0.0) >= progress.checked_at]
-            for intent, task in zip(done, await self._chain.tasks(map(chain_task, done), block), strict=True):
+            tasks = await self._retry(self._chain.tasks, [chain_task(intent) for intent in done], block)
+            for intent, task in zip(done, tasks, strict=True):
                 differences += check_satisfied_intent(intent, task)
             for intent in page if foreign else ():
                 if intent.kind is IntentKind.CREATE and (task_id := chain_task(intent)) in foreign:

@@ -114,7 +114,7 @@ class Poller:
         return any(head != self._view.head if tx.mined_number is None else final >= tx.mined_number for tx in in_flight)
 
     async def _has_idle_chain_changed(self, backlog: Backlog) -> bool:
-        """Check for a reorg, a reset or a change to the wallet, and follow redemptions, in at most five calls.
+        """Check for a reorg, a reset or a change to the wallet, in at most four calls, and follow redemptions.
 
         A block's hash covers all earlier blocks, so the newest block that the ledger relies on stands for all of them.
         """
@@ -144,7 +144,7 @@ class Poller:
         return False
 
     async def _follow_channels(self, *, is_idle: bool) -> None:
-        if await self._channels.follow(final=max(0, self._view.final), refresh_all=not is_idle):
+        if await self._channels.follow(final=max(0, self._view.final), is_idle=is_idle):
             self._on_channels()
 
 

@@ -59,6 +59,8 @@ ALERT_AFTER_S: Final = 120.0
 #: Delay before the first audit, and the interval between later ones.
 FIRST_AUDIT_S: Final = 3_600.0
 AUDIT_EVERY_S: Final = 86_400.0
+#: An audit that has not finished this long after its first attempt raises an alert.
+AUDIT_OVERDUE_S: Final = 6 * 3_600.0
 #: Interval between checks for payees awaiting collateral. Each check reads every channel.
 FUNDING_CHECK_INTERVAL_S: Final = 30.0
 #: One failed query does not prove pruning, because a provider may route it to a lagging node.
@@ -128,6 +130,8 @@ class Reconciler:
         #: When each payee began waiting for final collateral, in steady time.
         self._waiting_since: dict[Address, float] = {}
         self._funding_checked_at: float | None = None
+        #: The first attempt of an audit that has not finished since.
+        self._audit_began_at: float | None = None
         self.alerts: Final = Alerts(wall=ledger.now)
 
     @property
@@ -215,6 +219,7 @@ class Reconciler:
         """
         if not self._ledger.cluster.holds(LeaderRole.PAYER):
             self._poller = None
+            self._audit_began_at = None
             self._update_alerts(())  # the root that now pays also raises the alerts
             return self._settings.poll_s
         conditions: tuple[AlertCondition, ...] = ()
@@ -227,7 +232,7 @@ class Reconciler:
                 self.wake()
             delay_s = min(delay_s, self._settings.poll_s) if result.pending else delay_s
             self._failures = failures if result.refused else 0
-            conditions = (*result.conditions, *await self._check_funding())
+            conditions = (*result.conditions, *await self._check_funding(), *self._check_audit())
         except (RpcUnreachable, RpcError) as exc:
             conditions, self._failures = (_condition_for(exc),), failures
         except SenderLost as exc:
@@ -321,9 +326,20 @@ class Reconciler:
                 except Exception:  # a bug here or in the node must not stop the root
                     log.exception("chain_not_audited")
 
+    def _check_audit(self) -> tuple[AlertCondition, ...]:
+        """Report an audit that keeps failing, or that does not end."""
+        if self._audit_began_at is None or (age_s := self._clock() - self._audit_began_at) < AUDIT_OVERDUE_S:
+            return ()
+        message = f"the audit has not finished for {age_s / 3_600:.0f} h, so the ledger is unchecked; payments continue"
+        hint = "see chain_not_audited in the log; use an --rpc that allows more or larger log queries"
+        return (AlertCondition(ChainAlertCode.AUDIT_OVERDUE, message, hint, urgent=True),)
+
     async def audit(self) -> AuditReport:
         """Compare the ledger with the chain. A discrepancy raises an alert until a later audit passes."""
+        if self._audit_began_at is None:
+            self._audit_began_at = self._clock()
         report = await self._auditor.audit()
+        self._audit_began_at = None
         if report.differences:
             self.alerts.begin(
                 ChainAlertCode.AUDIT_DIFFERS,

@@ -78,6 +78,7 @@ class ChainAlertCode(StrEnum):
     FUNDING_WAITS = "funding_waits"
     BATCH_FAILS = "batch_fails"
     AUDIT_DIFFERS = "audit_differs"
+    AUDIT_OVERDUE = "audit_overdue"
     GAS_LIMIT = "gas_limit"
 
 

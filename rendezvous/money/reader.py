@@ -368,8 +368,9 @@ class MoneyReader:
         """
         return bool(self._database.rows(sql, before=before))
 
-    def has_channels(self, payer: Address) -> bool:
-        return bool(self._database.rows("SELECT payee FROM channels WHERE payer = :payer LIMIT 1", payer=payer))
+    def count_channels(self, payer: Address) -> int:
+        (row,) = self._database.rows("SELECT count(*) AS channels FROM channels WHERE payer = :payer", payer=payer)
+        return int(row.channels)
 
     def is_owed(self, payer: Address, payee: Address) -> bool:
         """Return True if a payee has earnings, or a reward that awaits confirmation or recovery."""

@@ -15,12 +15,12 @@ import pytest_asyncio
 from harness.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
 from harness.chain.pay_world import ALICE, REWARD, WorldLedger
 from harness.ledger import World
-from rendezvous.chain.reconcile import ChainSettings, Reconciler
+from rendezvous.chain.reconcile import AUDIT_OVERDUE_S, ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.money.reader import MoneyReader
-from swarm.errors import ConfigurationError, RpcError
+from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.model import Settle
 from tests.rendezvous.chain.test_reconciler import ROOT, run_one, submit_one
 
@@ -171,3 +171,20 @@ async def test_node_without_the_final_state_is_refused(root: Root) -> None:
     root.chain.history = FINALITY_BLOCKS
     with pytest.raises(ConfigurationError, match="state of the latest final block, which is 3 blocks"):
         await root.reconciler.check_node()
+
+
+async def test_audit_that_does_not_finish_raises_an_alert_until_it_does(root: Root) -> None:
+    async def list_alerts() -> list[str]:
+        await root.run(1)
+        return [alert.code for alert in root.reconciler.alerts.active]
+
+    root.chain.down = True
+    with pytest.raises(RpcUnreachable):
+        await root.reconciler.audit()
+    root.chain.down = False
+    assert await list_alerts() == []
+
+    root.now_s += AUDIT_OVERDUE_S
+    assert await list_alerts() == [ChainAlertCode.AUDIT_OVERDUE]
+    await root.reconciler.audit()
+    assert await list_alerts() == []
