@@ -12,10 +12,9 @@ from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskFailed
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid
+from swarm.worker.code import apparmor
 from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.inputs.cache import InputCache
-
-_REMEDY: Final = "raise --max-memory, or use Linux 6.6 or later"
 
 log = structlog.get_logger()
 
@@ -47,7 +46,10 @@ class CopyLimit:
             f"the shared files take {format_bytes(size_bytes)}, but this worker has no overlay, so each process must "
             f"copy them into memory, where it has {format_bytes(self._max_bytes)}"
         )
+        remedy = "raise --max-memory, or use Linux 6.6 or later"
+        if apparmor.is_restrictive():
+            remedy += " with an AppArmor profile that leaves bubblewrap unconfined"
         if snapshot.cid not in self._logged:
             self._logged[snapshot.cid] = None
-            log.warning("shared_files_too_large", reason=reason, todo=_REMEDY)
-        raise TaskFailed(INPUT_TOO_LARGE, f"{reason}; its owner can {_REMEDY}", retryable=True)
+            log.warning("shared_files_too_large", reason=reason, todo=remedy)
+        raise TaskFailed(INPUT_TOO_LARGE, f"{reason}; its owner can {remedy}", retryable=True)

@@ -17,6 +17,7 @@ from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
 from swarm.process.platform import list_gpu_devices
+from swarm.worker.code import apparmor
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
 #: The values of ``--grant`` that are not directories.
@@ -42,7 +43,12 @@ _PREFIX_PATHS: Final = ("lib", "lib64", "share/zoneinfo", "ssl/cacert.pem", "ssl
 #: Without the network, only the sandbox's own names resolve.
 _HOSTS_FILE: Final = Path(__file__).with_name("hosts")
 #: ``SSL_CERT_FILE`` often names these public certificates, and HTTP clients load them even if they never connect.
-_CA_BUNDLES: Final = ("/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem", "/etc/ssl/certs/ca-certificates.crt")
+_CA_BUNDLES: Final = (
+    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/cert.pem",
+    "/etc/ssl/certs/ca-certificates.crt",
+)
 _NETWORK_PATHS: Final = (
     *("/etc/hosts", "/etc/nsswitch.conf", "/etc/resolv.conf", "/etc/services"),
     *("/etc/ca-certificates", "/etc/pki/ca-trust", "/etc/pki/tls/certs", "/etc/ssl/cert.pem", "/etc/ssl/certs"),
@@ -69,6 +75,7 @@ _INSTALL_HINT: Final = (
     "install it with 'sudo apt install bubblewrap', or without root with "
     "'micromamba create -p ~/bwrap -c conda-forge bubblewrap', and put ~/bwrap/bin first on PATH"
 )
+_NAMESPACE_HINT: Final = "it needs bubblewrap 0.8 or later, and user namespaces, which most containers forbid"
 _WAIVER_HINT: Final = (
     "with --sandbox off instead, requesters get all of this user's access, "
     "and the worker cannot serve programs that use --read or --files"
@@ -113,16 +120,13 @@ class Sandbox:
         if sys.platform != "linux":
             raise ConfigurationError("the sandbox for sent code works only on Linux", hint=_WAIVER_HINT)
         if shutil.which("bwrap") is None:
-            hint = f"{_INSTALL_HINT}\n{_WAIVER_HINT}"
+            hint = f"{apparmor.REMEDY if apparmor.is_restrictive() else _INSTALL_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
         done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child")
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-            raise ConfigurationError(
-                f"the sandbox for sent code does not start: {cause}",
-                hint="it needs bubblewrap 0.8 and user namespaces, which Ubuntu's AppArmor and most containers "
-                f"restrict; see docs/sent-code.md\n{_WAIVER_HINT}",
-            )
+            hint = f"{apparmor.REMEDY if apparmor.is_restrictive() else _NAMESPACE_HINT}\n{_WAIVER_HINT}"
+            raise ConfigurationError(f"the sandbox for sent code does not start: {cause}", hint=hint)
 
     def add_overlay(self) -> Sandbox:
         """Return a sandbox with an overlay if that works here. An upper layer in memory needs Linux 6.6."""
