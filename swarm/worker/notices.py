@@ -71,7 +71,7 @@ def start_lines(
 def _describe_grace(settings: WorkerSettings) -> str:
     if settings.grace_s is not None:
         return f"up to {settings.grace_s:g} s for running tasks"
-    if settings.tasks:
+    if settings.tasks or settings.runs_sent_code:
         return f"for running calls, and up to {DEFAULT_GRACE_S:g} s for other tasks"
     return f"up to {DEFAULT_GRACE_S:g} s for running tasks"
 

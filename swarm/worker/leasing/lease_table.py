@@ -66,11 +66,12 @@ class Lease:
     #: execution can safely run to completion.
     has_fetched: bool = False
     host: str | None = None
-    kind: str = ""
     is_paid: bool = False
     may_render: bool = False
     #: The task calls a ``@swarm.task`` function.
     is_call: bool = False
+    #: That function's name.
+    function: str = ""
     job: str = ""
     #: The job's share of the cores, if the root has set one.
     job_cores: int | None = None

@@ -16,7 +16,6 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.content.calls import KIND_PREFIX
 from swarm.formatting.counts import number_of
 from swarm.formatting.durations import age
 from swarm.functions.process import STOP_SIGNALS
@@ -119,7 +118,7 @@ async def _report_calls(machine: StateMachine, clock: Callable[[], float], say: 
         counts = (len(running), len(calls))
         if running and counts != previous:
             oldest = min(running, key=lambda lease: lease.granted_at)
-            detail = f"{oldest.kind.removeprefix(KIND_PREFIX)}, running for {age(clock() - oldest.granted_at)}"
+            detail = f"{oldest.function}, running for {age(clock() - oldest.granted_at)}"
             if len(running) > 1:
                 detail += f", and {len(running) - 1} more"
             say(f"Waiting for {number_of(len(running), 'call')} to finish: {detail}. {_HOW_TO_STOP}")

@@ -22,7 +22,7 @@ from typing import Final
 
 import msgspec
 
-from swarm.content.calls import is_call
+from swarm.content.calls import is_call, name_function
 from swarm.model import RefusalCode, TaskId
 from swarm.protocol.poll import (
     Charge,
@@ -556,7 +556,7 @@ class StateMachine(LeaseTable):
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
             if self._may_start(grant, lease, now, capacity=capacity):
                 lease.host = None if grant.host is None else grant.host.name
-                lease.kind = grant.task.kind
+                lease.function = name_function(grant.task.kind, grant.task.spec)
                 lease.is_paid = grant.task.voucher_wei is not None
                 lease.may_render = "render" in grant.task.spec
                 lease.is_call = is_call(grant.task.kind, has_urls=bool(grant.task.urls))

@@ -7,6 +7,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
+from swarm.content.calls import CODE_KIND
 from swarm.protocol.poll import Held, Renewed
 from swarm.worker.leasing.effects import Stop, StopReason
 from swarm.worker.leasing.shutdown import RELEASE_TIMEOUT_S, drain_on_stop
@@ -107,3 +108,13 @@ async def test_second_request_stops_a_call(alice, nursery, autojump_clock):
     await shutdown.stop.send(signal.SIGTERM)
     await shutdown.exited.wait()
     assert shutdown.stopped == [PAGE, CALL]
+
+
+async def test_ctrl_c_names_the_function_of_sent_code(nursery, autojump_clock):
+    task = replace(CALL_GRANT.task, kind=CODE_KIND, spec={"function": "chess.analyse"})
+    alice = Harness()
+    alice.exchange(grants=(replace(CALL_GRANT, task=task),))
+    assert alice.machine.started(CALL)
+    shutdown = Shutdown(alice, nursery, signal.SIGINT)
+    await trio.sleep(1.0)
+    assert shutdown.output[0].startswith("Waiting for 1 call to finish: chess.analyse, running for")
