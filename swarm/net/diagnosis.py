@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import enum
 import socket
+import sys
 from collections.abc import Sequence
 from ipaddress import IPv4Network, ip_address
 from typing import Final
@@ -20,8 +21,8 @@ from swarm.net.error_text import is_network_error, is_timeout
 from swarm.net.interfaces import ELSEWHERE, IpAddress, Scope, find_source_address, get_scope, is_public
 from swarm.net.proxy import find_proxy
 
-#: Enough for one retransmission of the first packet.
-CONNECT_TIMEOUT_S: Final = 2.0
+#: Enough for one retransmission of the first packet. Windows retries a refused connection for about 2 s.
+CONNECT_TIMEOUT_S: Final = 4.0 if sys.platform == "win32" else 2.0
 _CARRIER_NAT: Final = IPv4Network("100.64.0.0/10")
 
 

@@ -38,13 +38,14 @@ def refresh_of(hop: Hop, *, max_delay_s: float = MAX_DELAY_S) -> str | None:
         return None
     page = head.decode("utf-8", "replace")
     header = '<meta http-equiv="refresh" content="{}">'.format(refresh.replace('"', "'")) if refresh else ""
+    base_url = find_base_url(head, hop.url)
     try:
-        delay_s, target = get_meta_refresh(header + page)
+        delay_s, target = get_meta_refresh(header + page, base_url)
     except ValueError as exc:
         raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
     if delay_s is None or not target or delay_s > max_delay_s:
         return None
-    url = resolve_redirect(find_base_url(head, hop.url), target)
+    url = resolve_redirect(base_url, target)
     return url if url != hop.url else None
 
 
