@@ -141,18 +141,17 @@ def runs_installation(service_file: Path, home: Path) -> bool:
 
 def _restart_service(supervisor: Supervisor, directory: Path, home: Path) -> None:
     """Restart the service with the new version, or else with the previous one."""
-    from swarm.cli.worker.service import wait_until_locked
+    from swarm.cli.worker.service import start_service
     from swarm.installer.install import select_previous_version
 
     click.echo("Restarting the service with the same options…")
     supervisor.disable()
     is_unused = not list_other_processes(home)
     try:
-        supervisor.enable()
-        wait_until_locked(directory, supervisor)
+        start_service(supervisor, directory)
     except ConfigurationError:
         if select_previous_version(home):
-            click.echo("The new version did not start. Restarting the previous one…")
+            click.echo("The new version does not work. Restarting the previous one…")
             supervisor.disable()
             supervisor.enable()
         raise

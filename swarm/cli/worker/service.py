@@ -23,13 +23,14 @@ from swarm.errors import ConfigurationError
 from swarm.net.plain_http import PLAIN_HTTP_VARIABLE
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
-from swarm.process.services import POLL_INTERVAL_S, Service, Supervisor
+from swarm.process.services import POLL_INTERVAL_S, Launchd, Service, Supervisor
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
 from swarm.process.supervisors import choose_supervisor
-from swarm.protocol.identity import is_locked, write_private
+from swarm.protocol.identity import write_private
 from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.start import start
+from swarm.worker.status import STATUS_FILE, read_status
 
 #: A service does not inherit the shell's environment. These variables change what a worker finds or may use.
 KEPT_VARIABLES: Final = (
@@ -41,8 +42,12 @@ KEPT_VARIABLES: Final = (
 )
 #: The time that a worker gets to exit after its grace period.
 EXIT_TIMEOUT_S: Final = 20
-#: The time in which a started worker locks its data directory, which it does before it imports any modules.
-LOCK_TIMEOUT_S: Final = 60.0
+#: The time in which a started worker must reach the root. It imports the modules of --tasks first.
+CONNECT_TIMEOUT_S: Final = 180.0
+_LOCAL_NETWORK_HINT: Final = (
+    "if the root is in your local network, the service may lack the Local Network permission; "
+    "see System Settings > Privacy & Security, or run the worker in Terminal instead"
+)
 
 
 def install(
@@ -71,11 +76,10 @@ def install(
     supervisor.path.parent.mkdir(parents=True, exist_ok=True)
     write_private(supervisor.path, supervisor.render(service))  # its variables can hold passwords
     try:
-        supervisor.enable()
-        wait_until_locked(directory, supervisor)
+        start_service(supervisor, directory)
     except BaseException:
         _uninstall(supervisor)
-        click.echo("The service did not start, and was removed.")
+        click.echo("The service does not work, and was removed.")
         raise
     click.echo(f"The worker is running as a service: {supervisor.path}")
     click.echo(supervisor.describe_start())
@@ -150,12 +154,29 @@ def _join(settings: WorkerSettings, link: str | None, given: Mapping[str, Any]) 
         raise click.Abort
 
 
-def wait_until_locked(directory: Path, supervisor: Supervisor) -> None:
-    deadline = time.monotonic() + LOCK_TIMEOUT_S
-    while not is_locked(directory):
+def start_service(supervisor: Supervisor, directory: Path, *, timeout_s: float = CONNECT_TIMEOUT_S) -> None:
+    """Start the service, and wait until its worker has reached the root. A service can lack a terminal's access."""
+    (directory / STATUS_FILE).unlink(missing_ok=True)  # a killed worker leaves its last state there
+    supervisor.enable()
+    deadline = time.monotonic() + timeout_s
+    while not _has_reached_root(directory):
         if time.monotonic() > deadline:
-            raise ConfigurationError("the worker did not start", hint=f"for the cause, run: {supervisor.log_command}")
+            raise _explain_failed_start(supervisor, directory)
         time.sleep(POLL_INTERVAL_S)
+
+
+def _has_reached_root(directory: Path) -> bool:
+    saved = read_status(directory)
+    return saved is not None and saved[0].state in ("working", "idle", "paused")
+
+
+def _explain_failed_start(supervisor: Supervisor, directory: Path) -> ConfigurationError:
+    hint = f"for the cause, run: {supervisor.log_command}"
+    if read_status(directory) is None:
+        return ConfigurationError("the worker did not start", hint=hint)
+    if isinstance(supervisor, Launchd):
+        hint += f"\n{_LOCAL_NETWORK_HINT}"
+    return ConfigurationError("the service started, but did not reach the root", hint=hint)
 
 
 def _uninstall(supervisor: Supervisor) -> None:

@@ -1,5 +1,6 @@
 """The files of a worker's service, and the warning about the options of its last run."""
 
+import json
 import os
 import plistlib
 import subprocess
@@ -9,12 +10,13 @@ from structlog.testing import capture_logs
 
 from swarm.cli.worker.options import describe_options
 from swarm.cli.worker.program import install_service, main, worker
-from swarm.cli.worker.service import build_service
+from swarm.cli.worker.service import build_service, start_service
 from swarm.errors import ConfigurationError
 from swarm.process.services import Launchd, Systemd
 from swarm.process.settings import load
 from swarm.worker.last_run import OPTIONS_FILE, record_options
 from swarm.worker.settings import WorkerSettings
+from swarm.worker.status import STATUS_FILE
 
 NAME = "a\"b\\c %h $HOME ; <é> '"
 
@@ -110,3 +112,22 @@ def test_start_warns_once_about_the_options_that_it_lacks(tmp_path):
         r"--rpc=… '--name=my pc' --deny-host=a.example --deny-host=b.example $'--tasks=\377.py'"
     ]
     assert start("--processes", "3") == []
+
+
+@pytest.mark.parametrize(
+    ("state", "error"),
+    [("idle", None), ("paused", None), ("connecting", "did not reach the root"), (None, "did not start")],
+)
+def test_service_has_started_only_once_it_has_reached_the_root(tmp_path, state, error):
+    class Agent(Launchd):
+        def enable(self):
+            if state is not None:
+                (tmp_path / STATUS_FILE).write_text(json.dumps({"state": state}))
+
+    (tmp_path / STATUS_FILE).write_text('{"state": "working"}')  # from a worker that was killed
+    if error is None:
+        start_service(Agent("swarm-worker"), tmp_path, timeout_s=0)
+        return
+    with pytest.raises(ConfigurationError, match=error) as failure:
+        start_service(Agent("swarm-worker"), tmp_path, timeout_s=0)
+    assert ("Local Network" in failure.value.hint) == (state == "connecting")
