@@ -27,6 +27,7 @@ from swarm.worker.outbox.storage import Storage
 
 log = structlog.get_logger()
 
+COPIES_DIRECTORY: Final = "copies"
 CHECK_INTERVAL_S: Final = 30.0
 #: The delay before the first check, and between pages. The local swarm's worker may not live for a whole interval.
 CATCH_UP_S: Final = 1.0
@@ -36,7 +37,7 @@ class JobCopies:
     """The content that a worker has of each job."""
 
     def __init__(self, data: Path, blocks: BlockStore, storage: Storage, inputs: InputCache, journal: Journal) -> None:
-        self._directory: Final = data / "copies"
+        self._directory: Final = data / COPIES_DIRECTORY
         self._blocks: Final = blocks
         self._storage: Final = storage
         self._inputs: Final = inputs

@@ -156,6 +156,7 @@ def test_one_line_gives_a_paid_worker_and_a_capture_shows_no_secret(swarm, machi
         assert machine.installation.exists()
     assert "may hold ether" in owner.run(f"{owner.launcher} uninstall --yes")
     assert (worker.data / "eth.key").exists()
+    assert not (worker.data / "inputs").exists()
     assert [path for path in machine.list_files() if worker.data not in path.parents] == []
 
 

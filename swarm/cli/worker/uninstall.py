@@ -20,6 +20,7 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
 from swarm.process.command_line import Command, setting_option
 from swarm.process.settings import declared
+from swarm.worker.caches import delete_caches
 from swarm.worker.settings import WorkerSettings
 
 #: Windows cannot delete a running program, nor the batch file that waits for it.
@@ -39,7 +40,8 @@ _REMOVE_LATER: Final = (
 def uninstall(yes: bool, **options: Any) -> None:
     """Remove the one-line installer's directory, and the worker's service.
 
-    The data directory is kept, because it has the worker's keys. If ether may belong to them, this asks first.
+    Cached inputs and results are deleted too. The worker's keys, vouchers and undelivered results are kept. If ether
+    may belong to the keys, this asks first.
     """
     home = find_installation()
     if home is None:
@@ -66,12 +68,22 @@ def uninstall(yes: bool, **options: Any) -> None:
         raise ConfigurationError(
             f"a worker is still running, so {outcome}", hint=f"stop process {min(others)}, and try again"
         )
+    _free_disk(directory)
     _remove(home)
     click.echo(f"Removed {home}")
     if directory.exists():
-        click.echo(f"The worker's keys and data remain in {directory}")
+        click.echo(f"The worker's keys, vouchers and undelivered results remain in {directory}")
     if warning:
         click.echo("Keep that directory until you have collected the ether.")
+
+
+def _free_disk(directory: Path) -> None:
+    if not (directory / "eth.key").exists():  # no worker has used it
+        return
+    try:
+        delete_caches(directory)
+    except SwarmError as exc:
+        click.echo(f"warning: some cached files remain: {exc}", err=True)
 
 
 def _check_other_services(service_file: Path, home: Path) -> None:
