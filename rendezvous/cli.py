@@ -45,11 +45,11 @@ from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, Unreac
 from swarm.formatting.counts import number_of
 from swarm.model import Role
 from swarm.net.plain_http import to_https
-from swarm.process.command_line import EXIT_USAGE, Command
+from swarm.process.command_line import EXIT_USAGE, Command, warn_about_comments
 from swarm.process.command_line import run as run_program
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.outlets import guard_output
-from swarm.process.settings import bytes_size, list_comment_warnings
+from swarm.process.settings import bytes_size
 from swarm.urls.canonical import is_this_machine
 
 if TYPE_CHECKING:
@@ -185,8 +185,7 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     from swarm.process.logs import configure, configure_screen
     from swarm.process.screen import open_screen
 
-    for warning in list_comment_warnings(RootSettings, os.environ, prefix=ENV_PREFIX):
-        click.echo(f"warning: {warning}", err=True)
+    warn_about_comments(RootSettings, ENV_PREFIX)
     if share:
         settings = _apply_sharing(settings)
     display = None

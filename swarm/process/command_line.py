@@ -166,6 +166,14 @@ def _write_sections(
                 formatter.write_dl(section_rows)
 
 
+def warn_about_comments(section: type, prefix: str) -> None:
+    """Print a warning for each of a section's variables that seems to end in a comment."""
+    from swarm.process.settings import list_comment_warnings
+
+    for warning in list_comment_warnings(section, os.environ, prefix=prefix):
+        click.echo(f"warning: {warning}", err=True)
+
+
 def setting_option(setting: Declared) -> Callable[[Decorated], Decorated]:
     """Create the click option for a setting, with its default and environment variable in the help."""
     default = f"default: {setting.shown_default}; " if setting.shown_default else ""

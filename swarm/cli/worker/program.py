@@ -23,11 +23,11 @@ from swarm.cli.worker.options import data_option, describe_options, has_default_
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.arguments import hide_arguments
-from swarm.process.command_line import Command, HelpSections, run, setting_option
+from swarm.process.command_line import Command, HelpSections, run, setting_option, warn_about_comments
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
 from swarm.process.outlets import guard_output
-from swarm.process.settings import declared, list_comment_warnings
+from swarm.process.settings import ENVIRONMENT_PREFIX, declared
 from swarm.worker.settings import WorkerSettings
 
 EXIT_DRAINED: Final = 0
@@ -183,8 +183,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
     settings = load_settings(options)
-    for warning in list_comment_warnings(WorkerSettings, os.environ):
-        click.echo(f"warning: {warning}", err=True)
+    warn_about_comments(WorkerSettings, ENVIRONMENT_PREFIX)
     described = None
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
