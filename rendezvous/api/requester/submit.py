@@ -26,11 +26,12 @@ from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.tasks.privacy import needs_trust
 from rendezvous.ledger.tasks.submit import encode_context
 from rendezvous.policy.families import choose_rules
 from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
-from swarm.content.calls import CODE_KIND
+from swarm.content.calls import CODE_KIND, read_bundle
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
@@ -134,7 +135,26 @@ async def submit(
     )
 
 
+async def _check_bundles(server: ApiServer, op: Submit) -> Refusal | None:
+    """Reject calls whose code belongs to another job. No worker could fetch it."""
+    bundles = {cid for task in op.tasks if (cid := read_bundle(task.kind, task.spec))}
+    if not bundles:
+        return None
+
+    def find_misplaced(reader: LedgerReader) -> list[str]:
+        if op.job_named and reader.find_job_owner(op.job) != op.owner:  # the ledger reports that
+            return []
+        return reader.find_misplaced_inputs(op.owner, op.job, bundles)
+
+    if misplaced := await server.ledger.read(find_misplaced, brief=True):
+        message = f"the code {misplaced[0]} belongs to another job; create a job, upload the code to it, then submit"
+        return Refusal(RefusalCode.BAD_REQUEST, message)
+    return None
+
+
 async def _submit_batch(server: ApiServer, call: Call, op: Submit) -> SubmitResult | Refusal:
+    if (refusal := await _check_bundles(server, op)) is not None:
+        return refusal
     continues = _read_key(call, CONTINUES_HEADER)
     if isinstance(continues, Refusal):
         return continues

@@ -22,6 +22,7 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from rendezvous.policy.privacy import PUBLIC_STORE
 from swarm.content.calls import Call
+from swarm.content.cid import MAX_BLOCK_BYTES
 from swarm.content.manifest import ContentRef
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
 
@@ -129,6 +130,11 @@ class InputReader(Reader):
         """
         rows = self._database.rows(sql, owner=owner, cids=list(cids))
         return {row.cid: InputBlock(row.stored, row.size_bytes) for row in rows if row.stored not in lost}
+
+    def find_misplaced_inputs(self, owner: str, job: JobId, cids: Collection[Cid]) -> list[Cid]:
+        """Return those of these inputs that an owner has uploaded, but only to other jobs."""
+        missing = set(cids) - self.find_small_inputs(job, cids, MAX_BLOCK_BYTES).keys()
+        return sorted(self.find_uploaded_blocks(owner, missing)) if missing else []
 
     def find_small_inputs(self, job: JobId, cids: Collection[Cid], max_bytes: int) -> dict[Cid, StoredBlock]:
         """Return the root blocks of those of these inputs that a job has, unless they are larger than ``max_bytes``."""

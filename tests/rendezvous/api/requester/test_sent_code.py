@@ -23,6 +23,7 @@ from swarm.content.cid import raw_cid
 from swarm.wire import KindSupport
 from swarm.wire.workers import Resources
 from tests.rendezvous.api.dispatch.test_call_checks import run as run_call
+from tests.rendezvous.api.requester.test_inputs import open_job, upload
 from tests.rendezvous.lab_job import build_sent_call
 
 ANY_SENDER = replace(HELLO, kinds={CODE_KIND: "1"})
@@ -185,6 +186,21 @@ async def test_summary_lists_a_bounded_number_of_bundles(tmp_path):
         summary = (await carol.get(f"/v1/jobs/{job}/calls")).data
         assert summary["bundles"] == cids[:0:-1]
         assert summary["omissions"] == ["Only the latest 10 versions of the code are listed."]
+
+
+async def test_code_of_another_job_is_rejected_at_submission(tmp_path):
+    async with running_api(tmp_path) as api:
+        carol = await add_sender(api, "carol")
+        first, second = await open_job(carol), await open_job(carol)
+        tasks = [build_sent_call((await upload(carol, first, b"code")).cid)]
+
+        for fields in ({}, {"job": second}):
+            reply = await carol.post("/v1/tasks", {"tasks": tasks, **fields})
+            assert reply.code == "bad_request"
+            assert "belongs to another job" in reply.body["error"]["message"]
+        await upload(carol, second, b"code")
+        for job in (first, second):
+            assert (await carol.post("/v1/tasks", {"tasks": tasks, "job": job})).data["job"] == job
 
 
 async def submit_calls(caller, count, **fields):
