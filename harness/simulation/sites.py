@@ -12,7 +12,10 @@ from harness.simulation.time import Timeline
 from swarm.content.manifest import Look
 from swarm.web.transfer import CONNECT_TIMEOUT_S
 
-__all__ = ["Response", "SimulatedSite", "Sites"]
+__all__ = ["BANNED", "Response", "SimulatedSite", "Sites"]
+
+#: Stands for a failure reason if a site returns HTTP 403 to a worker for every page.
+BANNED: Final = "banned"
 
 
 @attrs.frozen(kw_only=True)

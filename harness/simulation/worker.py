@@ -14,7 +14,7 @@ import msgspec
 from harness.simulation.invariants import InvariantChecker, InvariantError
 from harness.simulation.network import Network
 from harness.simulation.root import IncomingPoll, Root
-from harness.simulation.sites import Sites
+from harness.simulation.sites import BANNED, Sites
 from harness.simulation.time import Timeline
 from rendezvous.ledger.models.base import WorkerRef
 from swarm.content.cid import raw_cid
@@ -427,6 +427,8 @@ class Worker:
             report: Done | Failed
             if reason is not None:
                 report = Failed(task=task, fence=fence, reason=reason, retry_after_s=retry_after_s, ran_s=1.0)
+                if reason == BANNED:  # like ``swarm.worker.triage``
+                    report = msgspec.structs.replace(report, reason="blocked", retryable=False)
             else:
                 report = self._build_result(task, fence, grant.task.kind, look)
             self._later(UPLOAD_S, lambda: self._report(report))

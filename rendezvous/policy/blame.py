@@ -1,8 +1,8 @@
 """The evidence for whether an outcome belongs to the site or to the worker.
 
-A site's pages differ from each other. A filter, a portal or a broken worker gives the same outcome for every URL. A
-page is therefore *regular* if its layout has appeared with two different contents, or if it links into its site. Any
-other page, and any failure, is *unusual*, and belongs to the *case* of its worker and outcome.
+A filter's page can imitate any feature of a site's pages, but it reaches only the workers behind that filter. A layout
+is therefore *regular* once two workers have got it, with different contents. Any other page, and any failure, is
+*unusual*, and belongs to the *case* of its worker and outcome.
 
 If chance does not explain a case, another worker fetches one of its pages. A different result *refutes* the outcome.
 The case's other pages then move too, and a worker that keeps getting the outcome is blamed.
@@ -15,7 +15,8 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Set
-from typing import Final
+from itertools import chain
+from typing import Any, Final
 
 import attrs
 from cachetools import LRUCache
@@ -41,6 +42,32 @@ OPINION_TIMEOUT_S: Final = 30.0
 FIRST_QUARANTINE_S: Final = 300.0
 #: The limit on each collection of evidence.
 MAX_ENTRIES: Final = 1_000
+MAX_CASES: Final = 32
+
+
+@attrs.define(eq=False)
+class Layout:
+    """The pages of one layout on one site."""
+
+    #: The look of the first page, the fence of its grant, and the time of its report.
+    look: Look
+    fence: int
+    since: float
+    workers: set[int] = attrs.field(factory=set)
+    has_several_pages: bool = False
+    is_varied: bool = False
+    is_regular: bool = False
+    #: Another worker has got a different layout for one of its URLs.
+    is_refuted: bool = False
+
+    @property
+    def is_constant(self) -> bool:
+        return self.has_several_pages and not self.is_varied
+
+    @property
+    def rank(self) -> tuple[bool, ...]:
+        """The order in which layouts are believed if workers disagree."""
+        return self.is_regular, not self.look.is_redirect, not self.look.lacks_fields, not self.is_constant
 
 
 @attrs.define(eq=False)
@@ -49,7 +76,7 @@ class Case:
 
     Args:
         worker: the worker.
-        outcome: a failure's reason, or the key of a page's look.
+        outcome: a failure's reason, or ``Look.outcome``.
         name: the worker's name.
         is_transient: the outcome comes and goes on many sites, so it is forgotten once the worker gets a page.
     """
@@ -67,6 +94,8 @@ class Case:
     run: int = 0
     extended_at: float = -math.inf
     refutations: int = 0
+    #: The key of the first page's look, which identifies a notice on other sites too.
+    look_key: str = ""
     #: The task that is waiting for a second opinion, and since when.
     sample: int | None = None
     sampled_at: float = -math.inf
@@ -84,6 +113,8 @@ class JobEvidence:
     doubts: int = 0
     #: The workers that have had a regular or a confirmed page.
     proven: set[int] = attrs.field(factory=set)
+    #: Some result has had a look, so those without one are no longer evidence.
+    has_looks: bool = False
     #: The looks of refuted pages.
     refuted: set[str] = attrs.field(factory=set)
     #: The number of unusual pages that were accepted without a second opinion, by worker and look.
@@ -109,35 +140,62 @@ class SiteEvidence:
     confirmed: set[str] = attrs.field(factory=set)
     #: The time since which each result has been waiting for evidence, by fence.
     held: dict[int, float] = attrs.field(factory=dict)
-    #: The cases that began while the site was serving nobody else, so that there was nothing to compare them with.
+    #: The cases whose failures may still get a second opinion, once more pages make them stand out.
     postponed: list[Case] = attrs.field(factory=list)
-    #: The first content of each layout, or None once there has been another.
-    _contents: dict[str, str | None] = attrs.field(factory=dict)
-    _linking_layouts: set[str] = attrs.field(factory=set)
+    #: By outcome.
+    layouts: dict[str, Layout] = attrs.field(factory=dict)
+    #: The layout of each worker's latest page, or None if the worker keeps failing.
+    latest: dict[int, Layout | None] = attrs.field(factory=dict)
     _cases: dict[int, dict[str, Case]] = attrs.field(factory=dict)
     _agreements: Counter[str] = attrs.field(factory=Counter)
 
-    def add_look(self, look: Look) -> bool:
+    def add_look(self, worker: int, look: Look, *, fence: int, now: float) -> bool:
         """Record a page's look, and return whether the page is regular."""
+        if not self.job.has_looks:
+            self.job.has_looks = True
+            self.job.proven.clear()
+            self.served.clear()
         if not look.content:
-            self._add_linking_page(look)
             return True
+        if look.outcome not in self.layouts:
+            _make_room(self.layouts)
+            self.layouts[look.outcome] = Layout(look, fence, now)
+        layout = self.latest[worker] = self.layouts[look.outcome]
         if look.key in self.job.refuted:
             return False
-        if look.layout not in self._contents:
-            _make_room(self._contents)
-        if self._contents.setdefault(look.layout, look.content) == look.content:
-            return False
-        self._contents[look.layout] = None
-        return True
+        if not layout.is_regular:
+            layout.workers.add(worker)
+            layout.has_several_pages |= fence != layout.fence
+            layout.is_varied |= look.content != layout.look.content
+            layout.is_regular = layout.is_varied and len(layout.workers) > 1 and self._is_credible(layout, look)
+        return layout.is_regular
 
-    def _add_linking_page(self, look: Look) -> None:
-        """Learn the layout of a site's items. A bare home page or list, with a heading and links, is like a portal."""
-        if look.lacks_fields or len(self._contents) + len(self._linking_layouts) >= MAX_ENTRIES:
-            return
-        if look.layout in self._linking_layouts:
-            self._contents[look.layout] = None
-        self._linking_layouts.add(look.layout)
+    def _is_credible(self, layout: Layout, look: Look) -> bool:
+        """Return whether the workers that share a layout are unlikely to share a filter."""
+        if look.outcome in self.confirmed or not layout.workers.isdisjoint(self.served):
+            return True
+        if layout.is_refuted or look.is_redirect:
+            return False
+        return not any(other and other.rank > layout.rank for other in self.latest.values())
+
+    def is_unrivalled(self, layout: Layout, worker: int, others: Set[int]) -> bool:
+        """Return whether a layout varies as a site's pages do, and the other workers have had worse outcomes."""
+        if not layout.is_varied or layout.is_refuted or (layout.look.is_redirect and others):
+            return False
+        rivals = (self.latest.get(other) for other in chain(others, self.served) if other != worker)
+        return all(rival is None or rival.rank < layout.rank for rival in rivals)
+
+    def add_failure(self, case: Case) -> None:
+        """Record that a worker is no longer served. One failure may be a dead link, so it says nothing more."""
+        if case.total > 1 and case.worker not in self.served:
+            self.latest[case.worker] = None
+        self.served.discard(case.worker)
+
+    def postpone(self, case: Case) -> None:
+        """Keep a case for another look, unless its failures are retried anyway or are common on the site."""
+        is_usual = case.is_transient or case.outcome in self.confirmed or len(self.postponed) >= MAX_CASES
+        if not (self.served and is_usual) and case not in self.postponed:
+            self.postponed.append(case)
 
     def add_page(self, worker: int, *, granted_at: float, now: float) -> None:
         """Record a regular page, which ends the worker's runs."""
@@ -158,7 +216,7 @@ class SiteEvidence:
         """Return a case, which may be new."""
         cases = self._cases.setdefault(worker, {})
         if outcome not in cases:
-            _make_room(cases, limit=32)
+            _make_room(cases, limit=MAX_CASES)
             cases[outcome] = Case(worker, outcome, name, is_transient)
         return cases[outcome]
 
@@ -214,7 +272,7 @@ class SiteEvidence:
 
     def is_repeat(self, case: Case) -> bool:
         """Return whether a worker has got a case's page before, on any site of the job."""
-        return case.total > 1 or (case.worker, case.outcome) in self.job.unverified
+        return case.total > 1 or (case.worker, case.look_key) in self.job.unverified
 
     def may_doubt_page(self, case: Case) -> bool:
         """Return whether a page that nobody has confirmed is worth a request."""
@@ -231,17 +289,23 @@ class SiteEvidence:
             return True
         if case.awaits_opinion(now) or not case.run:
             return False
+        run = case.run
+        if not case.is_transient:  # no outage explains it, so concurrent requests count too
+            run = case.total - case.earlier
         min_run = MIN_RUN if case.outcome in self.confirmed else 2
-        if case.run >= min_run and case.worker not in self.job.proven:
+        if run >= min_run and case.worker not in self.job.proven:
             return True
         others = self._count_elsewhere(case)
-        chance = (others / (self.pages + others)) ** case.run
-        if case.run >= MIN_RUN and chance < IMPLAUSIBLE:
+        chance = (others / (self.pages + others)) ** run
+        if run >= MIN_RUN and chance < IMPLAUSIBLE:
             return True
         return chance < UNLIKELY and self.job.can_afford_doubt
 
     def is_to_blame(self, case: Case) -> bool:
         """Return whether a case's run is too long for a site that fails now and then."""
+        layout = self.layouts.get(case.outcome)
+        if layout and layout.is_varied and not (layout.look.is_redirect or layout.look.lacks_fields):
+            return False  # it may be the site's version for the worker's region
         run = case.run
         is_proven = case.worker in self.job.proven
         if not is_proven and self.up_since <= case.extended_at:  # a short job has only concurrent requests
@@ -261,7 +325,7 @@ class SiteEvidence:
         return max(total, self._agreements[case.outcome])
 
 
-def _make_room(entries: dict[str, Case] | dict[str, str | None], *, limit: int = MAX_ENTRIES) -> None:
+def _make_room(entries: dict[str, Any], *, limit: int = MAX_ENTRIES) -> None:
     if len(entries) >= limit:
         del entries[next(iter(entries))]
 

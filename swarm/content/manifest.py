@@ -110,14 +110,20 @@ class Look(Response, frozen=True):
 
     #: Shared by pages that begin with the same tags, or that redirect to the same other site.
     layout: Annotated[str, Meta(max_length=16)]
-    #: Shared by the copies of a notice. Empty for a page that leads to others on its site, as no notice does.
+    #: Shared by the copies of a notice. Empty if no notice could pass for the page, such as an image.
     content: Annotated[str, Meta(max_length=16)] = ""
     is_redirect: bool = False
     lacks_fields: bool = False
+    has_links: bool = False
+
+    @property
+    def outcome(self) -> str:
+        """The layout, in a form that no failure reason has."""
+        return f"{self.layout}/"
 
     @property
     def key(self) -> str:
-        """Both digests, in a form that no failure reason has."""
+        """Both digests."""
         return f"{self.layout}/{self.content}"
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import csv
+import itertools
 import json
+import secrets
 from collections import Counter
 from collections.abc import Callable, Sequence
 
@@ -33,6 +35,19 @@ NETWORK_FAULTS: dict[str, Fault] = {
     "portal": lambda *_: reply(b"<html><body><h1>Sign in</h1></body></html>", 200, HTML),
     **{str(status): lambda *_, status=status: reply(b"No", status) for status in (403, 404, 451, 502, 511)},
 }
+INCIDENTS = itertools.count(4711)
+CATEGORIES = itertools.cycle(["Shopping", "Alcohol"])
+#: These have links or varying contents, as a site's own pages do.
+DISGUISED_FAULTS: dict[str, Fault] = {
+    "links": lambda request, _: reply(
+        f"<h1>Web page blocked</h1><p>{request.target}</p><a href=/terms>Terms</a><a href=/help>Help</a>".encode(),
+        200,
+        HTML,
+    ),
+    "counter": lambda *_: reply(f"<h1>Web page blocked (incident {next(INCIDENTS)})</h1>".encode(), 200, HTML),
+    "categories": lambda *_: reply(f"<h1>Blocked: {next(CATEGORIES)}</h1>".encode(), 200, HTML),
+    "token": lambda _, portal: redirect(f"{portal.url}/welcome"),
+}
 #: The parser exits at once, or only when it is connected to a worker.
 BROKEN_PARSER = """
 import os, stat, sys
@@ -41,10 +56,15 @@ if "swarm.crawler.parsing.parser_process" in sys.orig_argv and ({always} or stat
 """
 
 
+def serve_welcome(_: ReceivedRequest) -> bytes:
+    form = f'<form><input name="token" value="{secrets.token_hex()}"></form>'
+    return reply(f"<html><body>{form}<p>{'Welcome. ' * 600}</p></body></html>".encode(), 200, HTML)
+
+
 def serve_shop(scene: Scene, fault: Fault | None, *, padding: int = 0, filters_first: bool = False) -> Site:
     """Serve a shop. The fault replaces Carol's products, or else every page of the first visitor."""
     visitors: list[str] = []
-    portal = scene.closing.enter_context(open_site({"/login": SIGN_IN}))
+    portal = scene.closing.enter_context(open_site({"/login": SIGN_IN, "/welcome": serve_welcome}))
 
     def serve(request: ReceivedRequest) -> bytes:
         is_home = request.target == "/"
@@ -143,13 +163,79 @@ def test_each_fault_of_the_worker_itself(scene: Scene, hardhat: Hardhat, fault: 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("fault", ["redirect", pytest.param("portal", marks=pytest.mark.exhaustive)])
-def test_start_page_from_a_portal_is_fetched_again(scene: Scene, fault: str) -> None:
+@pytest.mark.parametrize(
+    "fault",
+    ["redirect", *(pytest.param(name, marks=pytest.mark.exhaustive) for name in ("portal", "403", "links", "token"))],
+)
+def test_start_page_from_a_filter_is_fetched_again(scene: Scene, fault: str) -> None:
     root = scene.root("--allow-private", "on", "--host-rate", "40")
     for name in ("alice", "bob"):
         scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
-    site = serve_shop(scene, NETWORK_FAULTS[fault], filters_first=True)
+    site = serve_shop(scene, (NETWORK_FAULTS | DISGUISED_FAULTS)[fault], filters_first=True)
 
     scrape(scene, root, site, "crawl")
 
-    assert site.paths.count("/") == 2
+    assert site.paths.count("/") == 2 or fault == "403"  # the worker requests it again to detect a ban
+
+
+def start_swarm(scene: Scene, *, rate: int = 20) -> Root:
+    root = scene.root("--allow-private", "on", "--host-rate", str(rate))
+    start_workers(scene, root)
+    return root
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "fault"),
+    [
+        ("crawl", "links"),
+        pytest.param("submit", "counter", marks=pytest.mark.exhaustive),
+        pytest.param("crawl", "categories", marks=pytest.mark.exhaustive),
+        pytest.param("crawl", "token", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_notice_that_resembles_a_page_of_the_site_is_not_accepted(scene: Scene, command: str, fault: str) -> None:
+    root = start_swarm(scene, rate=8)
+
+    messages = scrape(scene, root, serve_shop(scene, DISGUISED_FAULTS[fault]), command)
+
+    assert "worker carol was excluded from the site" in messages
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("command", ["crawl", "submit"])
+def test_ban_that_begins_during_a_job_fails_no_page(scene: Scene, command: str) -> None:
+    requests = itertools.count()
+
+    def ban_later(request: ReceivedRequest, _: Site) -> bytes:
+        number = request.target.removeprefix("/p/")
+        if next(requests) >= 3:
+            return reply(b"No", 403)
+        return reply(
+            f'<html><body><h1>Jug {number}</h1><b class="price">{number}.50</b>'.encode() + b"</body></html>", 200, HTML
+        )
+
+    root = start_swarm(scene)
+    scrape(scene, root, serve_shop(scene, ban_later), command)
+
+
+@pytest.mark.slow
+def test_post_that_has_reached_the_site_is_not_sent_again(scene: Scene) -> None:
+    def serve(request: ReceivedRequest) -> bytes:
+        if CONTACT in (request.headers.get("from") or request.headers["user-agent"]):
+            return reply(b"Conflict", 409)
+        return reply(b"<html><body><h1>Thanks</h1></body></html>", 200, HTML)
+
+    paths = [f"/order/{number}" for number in range(18)]
+    site = scene.closing.enter_context(open_site(dict.fromkeys(paths, serve)))
+    root = start_swarm(scene)
+    urls = scene.directory / "urls.txt"
+    urls.write_text("".join(f"{site.url}{path}\n" for path in paths))
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+    command = ["swarm", "submit", str(urls), *FIELDS, "--body", "jugs=1", "-o", str(scene.directory / "orders.csv")]
+
+    job = scene.start("orders", command, env=env)
+    job.wait(TEST_TIMEOUT_S)
+
+    assert sorted(path for path in site.paths if path in paths) == sorted(paths), job.tail()
+    assert "409" in job.log.read_text()

@@ -10,7 +10,7 @@ import pytest
 from harness.simulation.fleet import open_fleet
 from harness.simulation.invariants import check_ledger
 from harness.simulation.scenarios import new_database
-from harness.simulation.sites import Response, SimulatedSite
+from harness.simulation.sites import BANNED, Response, SimulatedSite
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.policy.blame import FIRST_QUARANTINE_S
 from rendezvous.policy.retry import COOL_OFF_S
@@ -198,6 +198,8 @@ PORTAL = Look("portal", "sign in")
 FAULTS = {
     "redirect": Look("elsewhere", "sign in", is_redirect=True),
     "portal": PORTAL,
+    "notice with a counter": lambda url: Look("notice", url[-12:], lacks_fields=True),
+    "redirect with a token": lambda url: Look("elsewhere", url[-12:], is_redirect=True),
     "404 or 451": "http_4xx",
     "403": "forbidden",
     "502": "http_5xx",
@@ -213,7 +215,13 @@ def serve_product(url, layout="shop"):
 
 def serve_with_fault(fleet, faulty, fault):
     names = {worker.name for worker in faulty}
-    fleet.sites.all[HOST].serve = lambda worker, url: fault if worker in names else serve_product(url)
+
+    def serve(worker, url):
+        if worker not in names:
+            return serve_product(url)
+        return fault(url) if callable(fault) else fault
+
+    fleet.sites.all[HOST].serve = serve
 
 
 def run_job(fleet, pages):
@@ -272,7 +280,7 @@ def test_faulty_worker_that_fetches_the_first_page_gets_no_result_accepted(tmp_p
         assert [*fleet.world.rows("SELECT sum(tasks), count(*) FROM credits")[0]] == [45, len(others)]
 
 
-@pytest.mark.parametrize("fault", ["portal", "404 or 451"])
+@pytest.mark.parametrize("fault", ["portal", "notice with a counter", "404 or 451"])
 def test_fault_that_begins_during_a_job_spoils_no_page(tmp_path, fault):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
         alice, *_ = fleet.workers.values()
@@ -343,7 +351,7 @@ def test_site_that_varies_gets_nobody_blamed(tmp_path, varies_by):
         run_job(fleet, 100)
 
         assert fleet.completed == 100
-        assert count_requests(fleet) <= 102
+        assert count_requests(fleet) <= (160 if varies_by == "region" else 102)
         assert not list_blamed(fleet)
         assert not fleet.world.rows("SELECT detail FROM tasks WHERE detail IS NOT NULL")
 
@@ -358,13 +366,62 @@ def test_two_workers_that_disagree_about_a_page_leave_a_gap(tmp_path):
         assert [count for _, count in read_unverified_pages(detail)] == [1]
 
 
-def test_two_filtered_workers_do_not_outvote_a_healthy_one(tmp_path):
+@pytest.mark.parametrize("fault", ["portal", "redirect with a token"])
+def test_two_filtered_workers_do_not_outvote_a_healthy_one(tmp_path, fault):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
-        serve_with_fault(fleet, [*fleet.workers.values()][:2], PORTAL)
+        serve_with_fault(fleet, [*fleet.workers.values()][:2], FAULTS[fault])
 
         run_job(fleet, 45)
 
         assert count_layouts(fleet) == {"shop": 45}
+
+
+@pytest.mark.parametrize("workers", [2, 3])
+def test_varied_notice_that_has_every_field_is_not_accepted_silently(tmp_path, workers):
+    with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
+        serve_with_fault(fleet, [*fleet.workers.values()][:1], lambda url: serve_product(url, "notice"))
+
+        run_job(fleet, 45)
+
+        details = fleet.world.rows("SELECT detail FROM tasks WHERE detail IS NOT NULL")
+        gaps = sum(count for (detail,) in details for _, count in read_unverified_pages(detail))
+        assert count_layouts(fleet)["notice"] <= (gaps if workers == 2 else 0)
+
+
+@pytest.mark.parametrize("reason", ["forbidden", BANNED])
+@pytest.mark.parametrize("after_s", [0.0, 0.25, 0.8])
+def test_403_that_begins_during_a_short_job_neither_fails_nor_delays_a_page(tmp_path, reason, after_s):
+    with open_swarm(tmp_path, rate_per_s=40.0) as fleet:
+        serve_with_fault(fleet, [], None)
+        fleet.timeline.after(after_s, lambda: serve_with_fault(fleet, [*fleet.workers.values()][:1], reason))
+
+        took_s = run_job(fleet, 45)
+
+        assert count_layouts(fleet) == {"shop": 45}
+        assert took_s < COOL_OFF_S / 4
+
+
+def test_challenge_does_not_go_round_the_workers(tmp_path):
+    with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
+        serve_with_fault(fleet, [*fleet.workers.values()][:1], "blocked")
+
+        fleet.submit([HOST] * 20)
+        fleet.run(COOL_OFF_S / 2)
+
+        assert count_requests(fleet) == 20
+
+
+@pytest.mark.parametrize("workers", [1, 3])
+def test_layout_needs_no_confirmation_if_the_other_workers_take_no_page(tmp_path, workers):
+    with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
+        serve_with_fault(fleet, [], None)
+        for worker in [*fleet.workers.values()][1:]:
+            worker.hold(60.0)
+
+        took_s = run_job(fleet, 30)
+
+        assert count_requests(fleet) == 30
+        assert took_s < 15
 
 
 def test_restart_of_the_root_lets_no_wrong_page_through(tmp_path):

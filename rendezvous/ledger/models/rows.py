@@ -28,7 +28,7 @@ class Loss:
         boot: the boot ID that held the lease, if recorded.
         is_ignored: True if the loss does not count against the task (see ``retry.MAX_NEW_SUSPECTS``).
         is_failure: True if the worker reported a failure, or a page that was doubted.
-        outcome: for a page, the failure's reason or the key of its look.
+        outcome: for a page, the failure's reason or ``Look.outcome``.
     """
 
     worker: int

@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Set
 from functools import cached_property
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
+import orjson
 from msgspec.structs import replace
 
 from rendezvous.ledger.db.writer import Sql
@@ -28,7 +29,8 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import HAS_NO_PAGE, release_task, restore_rank
 from rendezvous.ledger.tasks.quarantine import POLICY
 from rendezvous.ledger.tasks.replay import replay_task
-from rendezvous.policy.blame import MAX_ENTRIES, Case, JobEvidence, SiteEvidence, compute_quarantine_s
+from rendezvous.ledger.tasks.request_options import request_of
+from rendezvous.policy.blame import MAX_ENTRIES, Case, JobEvidence, Layout, SiteEvidence, compute_quarantine_s
 from rendezvous.policy.quarantine import start_quarantine
 from rendezvous.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from swarm.content.manifest import Look, is_look_key
@@ -59,7 +61,9 @@ LARGE_SWARM: Final = 8
 #: The number of sites that a worker's owner is told about.
 MAX_LISTED_SITES: Final = 3
 
-#: These failures happen before the site has handled the request, so even a plugin's task can be repeated.
+#: These failures happen before a request is sent. A connection can also break or time out after that.
+_UNSENT_REASONS: Final = frozenset({Reason.DNS, Reason.TLS})
+#: These failures are not the site's response, so even a plugin's task can be repeated.
 _UNREACHED_REASONS: Final = NETWORK_REASONS | {Reason.TLS}
 #: These are the wishes of the site, the requester or the worker's owner, which no other worker may overrule.
 _BINDING_REASONS: Final = frozenset(
@@ -67,6 +71,7 @@ _BINDING_REASONS: Final = frozenset(
 )
 _OWNER_HINT: Final = "check this machine for a web filter, a sign-in portal, a proxy or a low limit, and read its log"
 
+_BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _OPEN_TASKS: Final = Sql("""
     SELECT (SELECT coalesce(sum(ready_count), 0) FROM lanes WHERE host = :host),
         (SELECT count(*) FROM tasks JOIN lanes ON lanes.n = tasks.lane WHERE status = 'active' AND lanes.host = :host)
@@ -77,24 +82,53 @@ def review_page(tx: Transaction, worker: WorkerRow, row: TaskRow, item: DoneItem
     """Return a result if it may be accepted, possibly with a note for the requester."""
     site = _get_site(tx, row)
     look = item.look
-    if look is not None and (item.same_as == UNFOLLOWED or not (item.agreed or item.alone or site.add_look(look))):
-        return _Review(tx, site, worker.n, row, name).judge_page(item, look)
+    if look is None:
+        is_evidence = not site.job.has_looks
+    else:
+        is_evidence = True
+        is_regular = site.add_look(worker.n, look, fence=row.fence, now=tx.now)
+        if item.same_as == UNFOLLOWED or not (is_regular or item.agreed or item.alone):
+            return _Review(tx, site, worker.n, row, name).judge_page(item, look)
     site.held.pop(row.fence, None)
-    site.add_page(worker.n, granted_at=row.granted_at or tx.now, now=tx.now)
+    if is_evidence:
+        site.add_page(worker.n, granted_at=row.granted_at or tx.now, now=tx.now)
     if row.lost is None and not site.postponed:
         return item
     review = _Review(tx, site, worker.n, row, name)
+    item = review.overrule(item)
     review.reopen_postponed()
-    return review.overrule(item)
+    return item
 
 
 def review_failure(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem, *, name: str) -> bool:
-    """Record a failure. Return True if the page has moved to another worker, without using an attempt."""
-    if item.retry_after_s is not None or item.reason in _BINDING_REASONS:
+    """Record a failure. Return True if the page has moved to another worker."""
+    if item.retry_after_s is not None or (item.reason in _BINDING_REASONS and not _is_ban(item)):
         return False
     if row.requirements.kind not in PURPOSE_KINDS and item.reason not in _UNREACHED_REASONS:
         return False
-    return _Review(tx, _get_site(tx, row), worker.n, row, name).judge_failure(item)
+    may_repeat = _may_repeat(tx, row, item.reason)
+    if not may_repeat and item.reason not in _UNREACHED_REASONS:
+        return False
+    return _Review(tx, _get_site(tx, row), worker.n, row, name).judge_failure(item, may_repeat=may_repeat)
+
+
+def _is_ban(item: FailedItem) -> bool:
+    """Return whether a block is a plain HTTP 403, which keeps the retry flag of ``forbidden``. A challenge has none."""
+    return item.reason == Reason.BLOCKED and item.retryable is False
+
+
+def _may_repeat(tx: Transaction, row: TaskRow, reason: str) -> bool:
+    """Return False if the site may have acted on a failed request."""
+    if reason in _UNSENT_REASONS:
+        return True
+    request = request_of(tx, row.job, _read_spec(tx, row))
+    return request is None or request.method == "GET"
+
+
+def _read_spec(tx: Transaction, row: TaskRow) -> dict[str, Any]:
+    ((body,),) = tx.db.rows(_BODY, seq=row.seq)
+    spec: dict[str, Any] = orjson.loads(body).get("spec", {})
+    return spec
 
 
 def awaits_opinion(tx: Transaction, row: TaskRow, look: Look) -> bool:
@@ -103,7 +137,7 @@ def awaits_opinion(tx: Transaction, row: TaskRow, look: Look) -> bool:
         return False
     site = _get_site(tx, row)
     review = _Review(tx, site, row.worker, row, "")
-    if any(opinion.outcome.startswith(f"{look.layout}/") for opinion in review.opinions):
+    if any(opinion.outcome == look.outcome for opinion in review.opinions):
         return False
     return len(review.opinions) < MAX_OPINIONS and bool(
         review.untried and (review.opinions or site.job.can_afford_doubt)
@@ -162,26 +196,35 @@ class _Review:
         """Those of them that have not fetched it yet."""
         return self._others - self._tried if len(self._tried) < MAX_HANDOVERS else set()
 
-    def judge_failure(self, item: FailedItem) -> bool:
+    def judge_failure(self, item: FailedItem, *, may_repeat: bool) -> bool:
         """See ``review_failure``."""
         site, row = self._site, self._row
-        is_transient = is_retryable(item.reason, item.retryable)
-        case = site.open_case(self._worker, item.reason, name=self._name, is_transient=is_transient)
+        outcome = Reason.FORBIDDEN if _is_ban(item) else item.reason
+        is_transient = is_retryable(outcome, item.retryable)
+        case = site.open_case(self._worker, outcome, name=self._name, is_transient=is_transient)
         self._add_outcome(case)
-        site.served.discard(self._worker)
+        site.add_failure(case)
         was_sample = self._close_samples()
         is_confirmed = self._is_served and self._confirm(case)
         if not self._others:
             return False
-        if not (is_confirmed or self._worker in self._tried) and self._needs_opinion(case, was_sample=was_sample):
+        may_move = may_repeat and not is_confirmed and self._worker not in self._tried
+        if may_move and (self._retry_ban() if _is_ban(item) else self._needs_opinion(case, was_sample=was_sample)):
             self._move(case, reason=item.reason, detail=f"{item.detail} (worker {self._name})".lstrip())
             return True
-        if not site.served and case not in site.postponed:
-            site.postponed.append(case)
+        site.postpone(case)
         row.add_loss(Loss(self._worker, self._tx.now, is_failure=True, outcome=case.outcome))
         if is_transient and (self._worker in self._tried or len(self._others) < LARGE_SWARM):
             _pass_over(self._tx, row, self._worker, self._others)
         return False
+
+    def _retry_ban(self) -> bool:
+        """Use the attempt that would follow a ban's cool-off now, if the site serves another worker."""
+        row = self._row
+        if not (self._site.served and self.untried) or row.attempts + 1 >= row.max_attempts:
+            return False
+        row.attempts += 1
+        return True
 
     def _needs_opinion(self, case: Case, *, was_sample: bool) -> bool:
         site = self._site
@@ -201,7 +244,7 @@ class _Review:
         if case.is_transient:
             is_last = row.attempts + 1 >= row.max_attempts
             return is_last and not self._site.pages and reason in NETWORK_REASONS and len(self._others) < LARGE_SWARM
-        if self.opinions or reason == Reason.FORBIDDEN:
+        if self.opinions:
             return False
         # A worker's clock can break TLS, and a crawl ends with its first page.
         return reason == Reason.TLS or (not self._job.doubts and bool(self._tx.db.rows(HAS_NO_PAGE, job=row.job)))
@@ -209,46 +252,78 @@ class _Review:
     def judge_page(self, item: DoneItem, look: Look) -> DoneItem | Refusal:
         """Accept, hold or move an unusual page."""
         site, fence = self._site, self._row.fence
-        case = site.open_case(self._worker, look.key, name=self._name)
+        layout = site.layouts.get(look.outcome) or Layout(look, fence, self._tx.now)
+        case = site.open_case(self._worker, look.outcome, name=self._name)
+        case.look_key = case.look_key or look.key
         if fence not in site.held:
             self._add_outcome(case)
+        is_refuted = layout.is_refuted or look.key in self._job.refuted
         if item.same_as == UNFOLLOWED and self._row.status is Status.ACTIVE:
             outcome: DoneItem | Refusal = self._move_page(case)
-        elif self.opinions or case.outcome in self._job.refuted:
-            outcome = self._compare_page(item, case) or self._dispute_page(item, look, case)
+        elif not is_refuted and site.is_unrivalled(layout, self._worker, self._others):
+            outcome = self._accept_unrivalled(item, layout, case)
+        elif self.opinions or is_refuted:
+            accepted = self._compare_page(item, layout, case, is_refuted=is_refuted)
+            outcome = accepted or self._dispute_page(item, layout, case, is_refuted=is_refuted)
+        elif self._is_borne_out(look):
+            outcome = self._accept_unverified(item, case)
         else:
-            outcome = self._doubt_page(item, look, case)
+            outcome = self._doubt_page(item, layout, case)
         if isinstance(outcome, Refusal) and outcome.code is RefusalCode.RESULT_HELD:
             site.held.setdefault(fence, self._tx.now)
         else:
             site.held.pop(fence, None)
         return outcome
 
-    def _compare_page(self, item: DoneItem, case: Case) -> DoneItem | None:
+    def _accept_unrivalled(self, item: DoneItem, layout: Layout, case: Case) -> DoneItem | Refusal:
+        """Accept a page that no other worker can confirm. Workers without an outcome get some time to have one."""
+        site, now = self._site, self._tx.now
+        is_early = now - layout.since < SIBLING_WAIT_S and not self._others <= site.latest.keys()
+        if is_early and (refusal := self._hold(case, is_repeat=False)):
+            return refusal
+        site.add_page(self._worker, granted_at=self._row.granted_at or now, now=now)
+        self._is_served = True
+        return self._accept_unverified(item, case)
+
+    def _is_borne_out(self, look: Look) -> bool:
+        """Return whether this is a crawl's start page, and its links have led to pages of another kind."""
+        layouts = self._site.layouts
+        if not look.has_links or look.is_redirect or next(iter(layouts)) != look.outcome:
+            return False
+        if layouts[look.outcome].fence != self._row.fence or _read_spec(self._tx, self._row).get("depth"):
+            return False
+        return len(layouts) > 1 or self._site.pages > 0
+
+    def _compare_page(self, item: DoneItem, layout: Layout, case: Case, *, is_refuted: bool) -> DoneItem | None:
         """Accept a page that agrees with an earlier fetch, or whose worker has the better record."""
         job = self._job
         is_served = self._worker in self._site.served
-        is_refuted = case.outcome in job.refuted
         agreeing = sum(opinion.outcome == case.outcome for opinion in self.opinions)
         is_last_word = not (self._site.served and self.untried) or agreeing + 1 >= MAX_OPINIONS
         if (is_served or (is_last_word and not is_refuted)) and self._confirm(case):
-            job.refuted.discard(case.outcome)
+            job.refuted.discard(case.look_key)
+            layout.is_refuted = False
             job.proven.add(self._worker)
             return self.overrule(item, unless=case.outcome)
-        if is_served and not is_refuted and job.proven.isdisjoint(opinion.worker for opinion in self.opinions):
+        if is_served and not is_refuted and all(self._outweighs(opinion, layout) for opinion in self.opinions):
             return self.overrule(item)
         return None
 
-    def _dispute_page(self, item: DoneItem, look: Look, case: Case) -> DoneItem | Refusal:
+    def _outweighs(self, opinion: Loss, layout: Layout) -> bool:
+        """Return whether a served worker's page settles a task without a third worker."""
+        if opinion.worker in self._job.proven:
+            return False
+        rival = self._site.layouts.get(opinion.outcome)
+        return rival is None or not rival.is_varied or rival.is_refuted or rival.rank < layout.rank
+
+    def _dispute_page(self, item: DoneItem, layout: Layout, case: Case, *, is_refuted: bool) -> DoneItem | Refusal:
         """Judge a page that the earlier fetches do not support."""
-        job = self._job
-        is_refuted = case.outcome in job.refuted
         is_disputed = is_refuted or any(is_look_key(opinion.outcome) for opinion in self.opinions)
-        if not is_refuted and self._others and (refusal := self._hold(case, is_repeat=case.total > 1)):
+        if not is_refuted and self._others and (refusal := self._hold(case, is_repeat=layout.is_constant)):
             return refusal
         if self.untried:
             if not is_disputed:
-                return self._doubt_page(item, look, case)
+                return self._doubt_page(item, layout, case)
             if is_refuted or len(self.opinions) < MAX_OPINIONS:
                 return self._move_page(case)
         elif self._worker not in self._tried and self._has_better_worker(is_refuted=is_refuted):
@@ -261,7 +336,7 @@ class _Review:
         proven = self._job.proven
         return (is_refuted or self._worker not in proven) and not proven.isdisjoint(self._others)
 
-    def _doubt_page(self, item: DoneItem, look: Look, case: Case) -> DoneItem | Refusal:
+    def _doubt_page(self, item: DoneItem, layout: Layout, case: Case) -> DoneItem | Refusal:
         """Judge the first version of a page."""
         site = self._site
         if not self.untried:
@@ -272,18 +347,22 @@ class _Review:
             is_doubtful = site.is_doubtful(case, now=self._tx.now)
         elif site.may_doubt_page(case):
             is_repeat = site.is_repeat(case)
-            if refusal := self._hold(case, is_repeat=is_repeat):
+            if refusal := self._hold(case, is_repeat=is_repeat and not layout.is_varied):
                 return refusal
-            has_siblings = site.pages > 0 or bool(site.held.keys() - {self._row.fence})
-            is_doubtful = is_repeat or has_siblings or look.is_redirect or look.lacks_fields
+            has_siblings = site.pages > 0 or len(site.layouts) > 1 or bool(site.held.keys() - {self._row.fence})
+            is_doubtful = is_repeat or has_siblings or layout.look.is_redirect or layout.look.lacks_fields
         else:
             is_doubtful = False
         return self._move_page(case) if is_doubtful else self._accept_unverified(item, case)
 
     def _accept_unverified(self, item: DoneItem, case: Case) -> DoneItem:
-        key = (self._worker, case.outcome)
+        key = (self._worker, case.look_key)
         self._job.unverified[key] = self._job.unverified.get(key, 0) + 1
-        return self.overrule(item) if self._is_served else item
+        if self._is_served:
+            item = self.overrule(item)
+        self._close_samples()
+        self.reopen_postponed()
+        return item
 
     def _hold(self, case: Case, *, is_repeat: bool) -> Refusal | None:
         """Ask the worker to report its page again, unless no more evidence is to be expected."""
@@ -319,32 +398,45 @@ class _Review:
         """Move a case's other pages, and blame its worker if that is due. Yield the notes for the requester."""
         site, job = self._site, self._job
         site.refute(case, self._row.seq)
-        if not is_look_key(case.outcome):
+        layout = site.layouts.get(case.outcome)
+        if layout is None:
             self._retry(case, case.tasks)
+        elif layout.is_regular:  # other workers have got it since, so the site varies
+            return
         elif case.outcome not in site.confirmed or case.refutations > 1:
-            if len(job.refuted) < MAX_ENTRIES:
-                job.refuted.add(case.outcome)
+            layout.is_refuted = True
+            if len(job.refuted) < MAX_ENTRIES and not layout.is_varied:
+                job.refuted.add(case.look_key)
             site.served.discard(case.worker)
-            if accepted := job.unverified.pop((case.worker, case.outcome), 0):
+            if accepted := job.unverified.pop((case.worker, case.look_key), 0):
                 yield describe_unverified_pages(case.name, accepted)
         if site.is_to_blame(case) and (why := _quarantine(self._tx, case, self._row)):
             yield describe_excluded_worker(case.name, why)
 
     def reopen_postponed(self) -> None:
-        """Get second opinions on the failures from before the site served this worker."""
+        """Get second opinions on the failures that did not stand out until now."""
         site = self._site
-        while site.postponed:
-            case = site.postponed.pop()
+        cases = site.postponed
+        site.postponed = []
+        for case in cases:
             tasks = case.tasks - {self._row.seq}
-            if tasks and site.is_doubtful(case, now=self._tx.now) and self._retry(case, [min(tasks)]):
-                site.request_opinion(case, min(tasks), now=self._tx.now)
+            if not tasks or not case.run:
+                continue
+            if site.is_doubtful(case, now=self._tx.now):
+                if self._retry(case, [max(tasks)]):
+                    site.request_opinion(case, max(tasks), now=self._tx.now)
+            else:
+                site.postpone(case)
 
     def _retry(self, case: Case, tasks: Iterable[int]) -> bool:
         """Give a case's failed tasks to other workers at once. Return whether there were any."""
         tx = self._tx
         has_moved = False
         for row in tx.tasks(sorted(tasks)):
-            if (row.worker, row.reason) == (case.worker, case.outcome) and _is_movable(row) and _reopen(tx, row):
+            reason = Reason.FORBIDDEN if row.reason == Reason.BLOCKED else row.reason
+            if (row.worker, reason) != (case.worker, case.outcome):
+                continue
+            if _is_movable(row) and _may_repeat(tx, row, case.outcome) and _reopen(tx, row):
                 row.add_loss(Loss(case.worker, tx.now, is_failure=True, outcome=case.outcome))
                 restore_rank(tx, row)
                 _pass_over(tx, row, case.worker)

@@ -425,7 +425,7 @@ def _handle_failure(
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
     if _requeue_elsewhere(tx, poll, row, item):
-        return row.status, False
+        return row.status, item.reason == Reason.BLOCKED  # a banned worker still cools off
     _record_statistics(tx, row, poll, done=False)
     row.ran_s = item.ran_s or None
     is_rate_limit = item.retry_after_s is not None

@@ -21,7 +21,7 @@ from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.crawler.executors.cut_pages import CutCheck
 from swarm.crawler.executors.each_url import check_status, each_url, outcome_of, prepare_accept, store_page
 from swarm.crawler.executors.login import check_login, flag_login_form
-from swarm.crawler.executors.looks import describe_look
+from swarm.crawler.executors.looks import FILE_LOOK, describe_look
 from swarm.crawler.executors.notices import NoticeCheck
 from swarm.crawler.executors.pagination import announces_more, read_headers
 from swarm.crawler.executors.render import read_page
@@ -221,7 +221,7 @@ async def _parse_and_store(
 ) -> UrlOutcome:
     """Parse a response, and store its body, rows and links."""
     if (outcome := await _store_if_unparsable(capture, spec, tools)) is not None:
-        return outcome
+        return msgspec.structs.replace(outcome, look=FILE_LOOK)
     page, parsed = await _parse_page(capture, task, spec, tools, parser)
     tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)

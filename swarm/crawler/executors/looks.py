@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Collection, Iterable, Sequence
-from itertools import islice
 from typing import Final
 
 from swarm.content.manifest import Look
@@ -14,8 +13,8 @@ from swarm.executors.base import Capture
 from swarm.urls.canonical import is_same_site
 from swarm.wire import TaskBody
 
-#: A page with this many links into its site comes from that site. A filter's page may link to the blocked URL.
-MIN_OWN_LINKS: Final = 2
+#: The look of a file that is not parsed, such as an image.
+FILE_LOOK: Final = Look("file")
 #: The pages of a site begin alike, however their contents differ.
 _LAYOUT_BYTES: Final = 1024
 #: A longer text is rarely a notice, and would take too long to search.
@@ -52,7 +51,7 @@ def describe_look(
     else:
         tags = dict.fromkeys(_TAG.findall(page.body, 0, _LAYOUT_BYTES))
         layout = b"%d %d %d %b" % (page.status, bool(rows), bool(missing), b" ".join(tags))
-    if steps or (not is_redirected and _links_into_site(page, links)):
+    if steps:
         return Look(f"{zlib.crc32(layout):x}", lacks_fields=bool(missing))
     content = rows or page.body
     if len(path := page.url.split("/", 3)[-1]) > 1:
@@ -60,10 +59,9 @@ def describe_look(
     if len(content) <= _MAX_NOTICE_BYTES:
         content = _VARIABLE.sub(b"", content)
     return Look(
-        f"{zlib.crc32(layout):x}", f"{zlib.crc32(content):x}", is_redirect=is_redirected, lacks_fields=bool(missing)
+        f"{zlib.crc32(layout):x}",
+        f"{zlib.crc32(content):x}",
+        is_redirect=is_redirected,
+        lacks_fields=bool(missing),
+        has_links=any(link != page.url and is_same_site(link, page.url) for link in links),
     )
-
-
-def _links_into_site(page: Capture, links: Iterable[str]) -> bool:
-    own = (link for link in links if link != page.url and is_same_site(link, page.url))
-    return len([*islice(own, MIN_OWN_LINKS)]) == MIN_OWN_LINKS

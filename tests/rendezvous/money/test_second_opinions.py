@@ -39,7 +39,7 @@ def submit(world: World, settle: Settle, pages: int, *, rewards: int) -> list[st
 
 def fetch_rest(world: World) -> None:
     while leases := world.claim(BOB):
-        assert world.complete(BOB, leases[0]) is Status.COMPLETED
+        assert world.complete(BOB, leases[0], look=Look("file")) is Status.COMPLETED
 
 
 def count_rewards(world: World) -> Counter[str]:
@@ -57,6 +57,20 @@ def test_portal_page_waits_for_a_sibling_and_then_moves_unpaid(world: World, set
     fetch_rest(world)
 
     assert count_rewards(world) == {BOB.address: 3}
+
+
+def test_result_without_a_look_does_not_prove_its_worker(world: World, settle: Settle) -> None:
+    submit(world, settle, 3, rewards=3)
+    first, second = world.claim(ALICE, 2)
+    (third,) = world.claim(BOB)
+    assert world.complete(BOB, third) is Status.COMPLETED
+    assert world.complete(ALICE, first, look=PORTAL).code is RefusalCode.RESULT_HELD
+    assert world.complete(ALICE, second, look=PORTAL).code is RefusalCode.RESULT_DOUBTED
+    (opinion,) = world.claim(BOB)
+
+    world.complete(BOB, opinion, look=Look("filter", "blocked"))
+
+    assert not world.rows("SELECT 1 FROM tasks WHERE status = 'completed' AND lost IS NOT NULL AND detail IS NULL")
 
 
 def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settle) -> None:

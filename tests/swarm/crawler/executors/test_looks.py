@@ -46,7 +46,12 @@ def test_only_another_site_counts_as_a_redirect(target, is_redirect):
     assert look_at("/", "<h1>Shop</h1>", final_url=target).is_redirect == is_redirect
 
 
-def test_page_that_links_into_its_site_or_was_posted_is_not_doubted():
-    assert not look_at("/", "<h1>Shop</h1>", links=[f"{SHOP}/a", f"{SHOP}/b"]).content
+def test_links_do_not_make_a_page_the_sites():
+    first, second = (look_at(path, "<h1>Blocked</h1>", links=[f"{SHOP}/a", f"{SHOP}/b"]) for path in ("/p/1", "/p/2"))
+
+    assert first.has_links
+    assert first.content == second.content != ""
+
+
+def test_response_to_a_post_has_no_look():
     assert look_at("/", "<h1>Thanks</h1>", method="POST") is None
-    assert look_at("/", "<h1>Blocked</h1>", links=[f"{SHOP}/", "http://filter.test/a", "http://filter.test/b"]).content
