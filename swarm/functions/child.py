@@ -162,7 +162,9 @@ class _Runner:
             report = msgspec.structs.replace(report, is_in_place=True)
         if view := get_view():
             response = msgspec.structs.replace(response, changes_path=view.take_changes(), is_crowded=view.is_crowded)
-        if self._guest.lacks_variable or self._guest.is_stopped:
+        # Another worker may have the file, and serve this call. Later calls must not inherit its gap.
+        lacks_file = response.error is not None and ("builtins", "FileNotFoundError") in response.error.classes
+        if lacks_file or self._guest.lacks_variable or self._guest.is_stopped:
             response = msgspec.structs.replace(response, is_crowded=True)
         return msgspec.structs.replace(response, environment=report)
 

@@ -21,7 +21,7 @@ def count(number):
     return number
 
 
-if os.environ.get("LAB_INTERFACE", "Pool") == "Pool":  # workers do not have this variable
+if __name__ != "__main__" or os.environ["LAB_INTERFACE"] == "Pool":  # workers do not have this variable
     import swarm
 
     @swarm.task(attempts=2)
