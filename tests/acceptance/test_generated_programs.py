@@ -56,4 +56,4 @@ def test_a_command_that_changes_the_results_fails_the_check(tmp_path):
     done = check("own-lane", "3", f"--swarm={swarm}")
 
     assert done.returncode == 1
-    assert " 1 differs silently\n" in done.stdout, done.stdout + done.stderr
+    assert " 1 differs\n" in done.stdout, done.stdout + done.stderr
