@@ -265,7 +265,13 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
         if display is None:
             _print_ready(settings, info, link_hint=link_hint, login_note=login, install_lines=lines)
         else:
-            display.show_ready(info, link_hint=link_hint, login_note=login, install_lines=lines)
+            display.show_ready(
+                info,
+                link_hint=link_hint,
+                login_note=login,
+                install_lines=lines,
+                has_public_status=settings.public_status,
+            )
         if settings.ready_file is not None:
             write_private(settings.ready_file, msgspec.json.encode(info) + b"\n")  # the join link is a secret
         notify_ready()
@@ -296,6 +302,8 @@ def _print_ready(
     for label, description in info.components.describe():
         print_text(f"{label}: {description}")
     print_text(add_location(settings, "for a login link to its dashboard, run: swarm-root dashboard"))
+    if settings.public_status:
+        print_text(f"its public status is at {info.door}/status")
     print_text(f"workers join with: swarm-worker '{info.join_link}'")
     print_text(f"to also run the code that programs send: swarm-worker '{info.join_link}' --accept-code")
     for line in install_lines:
@@ -387,7 +395,7 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     from rendezvous.api.installer.scripts import describe_lines
     from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.trust import format_invite_id
-    from rendezvous.wiring import new_trusted_invite
+    from rendezvous.wiring import OPERATOR, new_trusted_invite
     from swarm.protocol.signing import JoinLink, format_join_link, peer_id_from_seed
 
     if trusted and uses != 1:
@@ -397,7 +405,11 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     if root_url is None:
         raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
     valid_s = duration_of(expires_in, "--expires-in")
-    secret, op = new_trusted_invite(expires_in_s=valid_s) if trusted else new_invite(uses=uses, expires_in_s=valid_s)
+    secret, op = (
+        new_trusted_invite(expires_in_s=valid_s)
+        if trusted
+        else new_invite(uses=uses, expires_in_s=valid_s, who=OPERATOR)
+    )
     apply(settings, op)
     root_url = split_key_id(root_url)[0]
     is_self_certified = find_certificate_key(directory) is not None

@@ -33,6 +33,7 @@ from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.http.tls_site import require_https
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
+from rendezvous.api.payments_off import watch_owed_rewards
 from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
@@ -431,6 +432,8 @@ async def _start_services(
     if isinstance(server.store, KuboStore):
         services.append(server.store.watch_access(server.ledger.store_access))
     services.append(server.money.run())
+    if not directory.swarm.is_inspection:
+        services.append(watch_owed_rewards(server))
     announcer, woken = None, asyncio.Event()
     if start.peer is not None:
         from rendezvous.peer.announce import Announcer, announce

@@ -17,6 +17,7 @@ import structlog
 from aiohttp import web
 
 from rendezvous.alerts.board import Alert, Alerts
+from rendezvous.alerts.node import NodeStatus
 from rendezvous.alerts.watch import CLUSTER_WIDE_ALERTS, LEDGER_UNAVAILABLE, STORE_FULL, STORE_UNAVAILABLE, AlertMonitor
 from rendezvous.alerts.webhook import Webhook, read_secret
 from rendezvous.api.bootstrap import RootIdentity, SettingsPublisher
@@ -267,6 +268,7 @@ async def build_server(
         base_fee_wei=get_no_price if reconciler is None else reconciler.base_fee_wei,
         gas_price=get_no_price if reconciler is None else reconciler.fetch_gas_price,
         chain_seen=(lambda: None) if reconciler is None else reconciler.seen,
+        node_status=NodeStatus if reconciler is None else reconciler.node_status,
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
         watch=monitor,

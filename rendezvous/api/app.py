@@ -24,6 +24,7 @@ from aiohttp.typedefs import Handler as AiohttpHandler
 from rendezvous.api.http.auth import bearer
 from rendezvous.api.http.envelope import data_response, error_response
 from rendezvous.api.http.integers import whole_number
+from rendezvous.api.http.page_routes import add_page
 from rendezvous.api.http.protocol import convert_http_error
 from rendezvous.api.http.request import ANYONE, Caller, CustomResponse, Posted, Query, Route
 from rendezvous.api.http.storable import find_unstorable
@@ -58,7 +59,10 @@ def build_app(server: ApiServer, routes: Iterable[Route] = ROUTES) -> web.Applic
     app.on_response_prepare.append(partial(_record_metrics, server.metrics))
     app.on_response_prepare.append(partial(_add_roots_header, server))
     for route in routes:
-        app.router.add_route(route.method, route.path, _make_endpoint(route, server))
+        if route.is_page:
+            add_page(app, route.path, _make_endpoint(route, server))
+        else:
+            app.router.add_route(route.method, route.path, _make_endpoint(route, server))
     return app
 
 
@@ -217,10 +221,13 @@ async def _authorize(route: Route, server: ApiServer, request: web.Request) -> C
 
 
 def _parse_queries(route: Route, request: web.Request) -> dict[str, Any] | Refusal:
-    """Parse the query parameters. Reject an unknown one, suggesting the closest valid name."""
+    """Parse the query parameters. Reject an unknown one, suggesting the closest valid name.
+
+    Pages ignore unknown parameters, which social sites and newsletters add to links.
+    """
     known = {query.name: query for query in route.queries}
     for name in request.query:
-        if name not in known:
+        if name not in known and not route.is_page:
             similar = difflib.get_close_matches(name, known, n=1)
             hint = f"did you mean {similar[0]}?" if similar else f"valid parameters: {', '.join(known) or 'none'}"
             return Refusal(RefusalCode.BAD_REQUEST, f"unknown query parameter {name[:40]!r}; {hint}")

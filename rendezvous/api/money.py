@@ -50,6 +50,7 @@ class MoneyReports:
         self.is_loading = False
         self._ledger: Final = ledger
         self._publisher: Final = publisher
+        self._last_payer: Address | None = None
         self._tally: Tally | None = None
         self._session_id: int | None = None
         self._sums: Sums | None = None
@@ -60,6 +61,17 @@ class MoneyReports:
         self._loading_turn: Final = asyncio.Lock()
         #: The thread of a cancelled request keeps running after its turn.
         self._updating: Final = threading.Lock()
+
+    @property
+    def payer(self) -> Address | None:
+        """The result of ``find_payer``, as far as it is known without a query."""
+        return self._publisher.payer or self._last_payer
+
+    async def find_payer(self) -> Address | None:
+        """Return this root's payer, or else the ledger's last one. A root can be restarted without its wallet."""
+        if self._publisher.payer is None:
+            self._last_payer = await self._ledger.read(lambda reader: reader.find_last_payer(), brief=True)
+        return self.payer
 
     async def run(self) -> None:
         """Read the existing payments, then follow new ones. Return at once if this root does not pay."""
@@ -78,7 +90,7 @@ class MoneyReports:
 
         With ``is_fresh``, they include every result that has been accepted so far.
         """
-        if not await self._may_have_payments():
+        if await self.find_payer() is None:
             return {}
         from rendezvous.money.totals import read_costs
 
@@ -87,7 +99,7 @@ class MoneyReports:
 
     async def read_earnings(self, payees: Iterable[Address], *, wait: bool = True) -> dict[Address, EarningsView]:
         """Return the earnings of these payout addresses."""
-        if not await self._may_have_payments():
+        if await self.find_payer() is None:
             return {}
         from rendezvous.money.totals import list_earnings
 
@@ -95,8 +107,8 @@ class MoneyReports:
         return await self._read(lambda _, sums: list_earnings(addresses, sums=sums), wait=wait) or {}
 
     async def read_totals(self, *, wait: bool = True) -> Totals | None:
-        """Return the payer's rewards and gas, or None if this root does not pay."""
-        if (payer := self._publisher.payer) is None:
+        """Return the payer's rewards and gas, or None if the swarm has never paid."""
+        if (payer := await self.find_payer()) is None:
             return None
         from rendezvous.money.totals import read_totals
 
@@ -109,12 +121,6 @@ class MoneyReports:
         from rendezvous.money.steps import read_steps
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
-
-    async def _may_have_payments(self) -> bool:
-        """Return whether this root pays, or an earlier one did. A root can be restarted without its wallet."""
-        if self._publisher.payer is not None:
-            return True
-        return await self._ledger.read(lambda reader: reader.has_payer(), brief=True)
 
     @property
     def _age_s(self) -> float:

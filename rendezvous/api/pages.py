@@ -19,7 +19,7 @@ from swarm.formatting import shell
 from swarm.installer.line import Shell
 from swarm.model import Refusal, RefusalCode
 from swarm.process.extras import format_uv_install
-from swarm.protocol.signing import verify_settings
+from swarm.protocol.signing import JoinLink, format_join_link, verify_settings
 from swarm.wire import SignedSettings
 
 #: Time for which clients may cache ``/settings``.
@@ -38,15 +38,26 @@ _ACTIVATE: Final = f"source {_ENVIRONMENT}/bin/activate"
 async def join(server: ApiServer, call: Call) -> web.Response:
     """Show instructions for using a join link."""
     charter = server.publisher.charter
+    if link := format_open_link(charter):
+        source = f"This swarm is open to anyone, so you can <a href='{html.escape(link)}'>use its public link</a>."
+    else:
+        source = "The swarm's operator can create one with <code>swarm-root invite</code>."
     body = (
         f"<p>Run a worker for the task swarm <b>{html.escape(charter.name)}</b>.</p>"
         "<p id='placeholder' class='warning'>Replace <code>LINK</code> with the full join link, including the part "
-        "after <code>#</code>. The swarm's operator can create one with <code>swarm-root invite</code>.</p>"
+        f"after <code>#</code>. {source}</p>"
         f"{await render_join_steps(charter, None)}"
         f"{_render_owner_steps()}"
         "<script src='static/any/copy.js'></script>"
     )
     return web.Response(text=page("Join the swarm", body), content_type="text/html", headers=HEADERS)
+
+
+def format_open_link(charter: RootIdentity) -> str | None:
+    """Return the join link of an open swarm, or else None. It is relative, so that it reveals no address."""
+    if charter.admission != "open":
+        return None
+    return format_join_link(JoinLink(url=".", key_id=charter.key_id, self_certified=charter.self_certified))
 
 
 async def render_join_steps(charter: RootIdentity, link: str | None) -> str:

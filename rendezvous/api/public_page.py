@@ -13,8 +13,8 @@ from swarm.formatting.durations import format_run_time, format_time
 _COLUMNS: Final = ("Workers", "Tasks", f"Last {RECENT_DAYS} days", "Time")
 
 
-def render_page(status: PublicStatus, join_link: str) -> str:
-    """Return the page. ``join_link`` is relative, so that it reveals no address."""
+def render_page(status: PublicStatus, join_link: str | None) -> str:
+    """Return the page. Only an open swarm has a ``join_link``."""
     figures = {
         "Accepted tasks": f"{status.accepted_tasks:,}",
         "Time worked": format_run_time(status.time_s),
@@ -24,7 +24,7 @@ def render_page(status: PublicStatus, join_link: str) -> str:
     }
     items = "".join(f"<li><span>{label}</span><b>{value}</b></li>" for label, value in figures.items())
     parts = [f"<ul class='figures'>{items}</ul>"]
-    if status.is_open:
+    if join_link is not None:
         parts.append(
             f"<p>Anyone can help: <a href='{html.escape(join_link)}'>run a worker</a>. "
             "To be listed below, add <code>--credit NAME</code>.</p>"

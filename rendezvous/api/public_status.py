@@ -15,7 +15,6 @@ from rendezvous.api.public_summary import PublicStatus, read_summary
 from rendezvous.api.resources import PUBLIC_STATUS_TTL_S, ApiServer
 from swarm.errors import LedgerUnavailable
 from swarm.model import Refusal, RefusalCode
-from swarm.protocol.signing import JoinLink, format_join_link
 
 _HEADERS: Final = {"Cache-Control": f"public, max-age={PUBLIC_STATUS_TTL_S:.0f}"}
 _NOT_PUBLIC: Final = Refusal(RefusalCode.NOT_FOUND, "this root was started without --public-status")
@@ -26,8 +25,7 @@ async def public_status_page(server: ApiServer, call: Call) -> web.Response | Re
     summary = await _get_summary(server)
     if isinstance(summary, Refusal):
         return summary
-    charter = server.publisher.charter
-    link = format_join_link(JoinLink(url=".", key_id=charter.key_id, self_certified=charter.self_certified))
+    link = pages.format_open_link(server.publisher.charter)
     return web.Response(text=render_page(summary, link), content_type="text/html", headers=pages.HEADERS | _HEADERS)
 
 

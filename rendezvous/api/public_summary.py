@@ -9,6 +9,7 @@ from typing import Final
 from rendezvous.ledger.credit import Contributor
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.job_queues import DAY_S
+from swarm.formatting.names import fold_name
 from swarm.model import Status
 from swarm.wire import Response
 
@@ -73,7 +74,7 @@ def _select_names(contributors: Sequence[Contributor], hidden: set[str]) -> list
     listed: list[ContributorView] = []
     others = []
     for one in contributors:
-        if one.name is None or one.name.casefold() in hidden or len(listed) == MAX_NAMES:
+        if one.name is None or fold_name(one.name) in hidden or len(listed) == MAX_NAMES:
             others.append(one)
         else:
             listed.append(_add_up([one], one.name))

@@ -13,6 +13,7 @@ import structlog
 from aiohttp import web
 
 from rendezvous.alerts.board import Alerts
+from rendezvous.alerts.node import NodeStatus
 from rendezvous.alerts.watch import AlertMonitor
 from rendezvous.alerts.webhook import Webhook
 from rendezvous.api.bootstrap import SettingsPublisher
@@ -112,6 +113,7 @@ class ApiServer:
         fields: detects selectors that have stopped matching.
         tiers: the names of the configured tiers.
         chain_seen: returns the latest view of the chain, or None if there is none.
+        node_status: returns the time of that view, and whether the node is unreachable.
         key_directory: publishes the request signing keys, or None if signing is off.
         previews: runs selectors on a sample page.
         checks: spot-checks results before they are accepted.
@@ -165,6 +167,7 @@ class ApiServer:
     previews: Previews
     checks: SpotChecks
     chain_seen: Callable[[], ChainSeen | None]
+    node_status: Callable[[], NodeStatus]
     gas_price: Callable[[], Awaitable[GasPrice | None]] = get_no_price
     key_directory: KeyDirectory | None = None
     enrolling: asyncio.Lock = attrs.field(factory=asyncio.Lock)

@@ -20,6 +20,7 @@ import structlog
 
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.funding import uncovered_tasks
+from rendezvous.alerts.node import NodeStatus
 from rendezvous.chain.audit import Auditor, AuditReport
 from rendezvous.chain.channels import ChannelFollower
 from rendezvous.chain.contract import PayerOnChain
@@ -132,6 +133,8 @@ class Reconciler:
         self._funding_checked_at: float | None = None
         #: The first attempt of an audit that has not finished since.
         self._audit_began_at: float | None = None
+        self._node_status = NodeStatus()
+        self._last_view: ChainView | None = None
         self.alerts: Final = Alerts(wall=ledger.now)
 
     @property
@@ -148,6 +151,10 @@ class Reconciler:
     def seen(self) -> ChainView | None:
         """Return the last known chain state, or None if this root is not the payer or has run no round."""
         return None if self._poller is None else self._poller.outbox.seen
+
+    def node_status(self) -> NodeStatus:
+        """Return the time of the state in ``seen``, and the node's current failure."""
+        return self._node_status
 
     async def base_fee_wei(self) -> Wei | None:
         """Return the latest block's base fee, or None if it is unavailable."""
@@ -293,8 +300,17 @@ class Reconciler:
         hint = "see the other alerts for the cause; if there are none, check that the chain is producing blocks"
         return (AlertCondition(ChainAlertCode.FUNDING_WAITS, message, hint),)
 
+    def _update_node_status(self, conditions: tuple[AlertCondition, ...]) -> None:
+        read_at = self._node_status.read_at
+        if self.seen() is not self._last_view:  # each successful query replaces the view
+            self._last_view = self.seen()
+            read_at = self._ledger.now()
+        errors = (condition.message for condition in conditions if condition.code is ChainAlertCode.CHAIN_UNREACHABLE)
+        self._node_status = NodeStatus(read_at=read_at, error=next(errors, None))
+
     def _update_alerts(self, conditions: tuple[AlertCondition, ...]) -> None:
         """Raise alerts for urgent or persistent conditions, and clear the resolved ones."""
+        self._update_node_status(conditions)
         now = self._ledger.steady()
         self._condition_since = {
             condition.code: self._condition_since.get(condition.code, now) for condition in conditions

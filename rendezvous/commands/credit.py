@@ -8,6 +8,7 @@ from rendezvous.commands.base import apply, find_data_directory, options, print_
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
+from swarm.formatting.names import fold_name
 
 
 @click.group(cls=Group)
@@ -28,9 +29,9 @@ def list_names(settings: RootSettings) -> None:
         settings, lambda reader: (reader.list_contributors(), reader.list_hidden_names())
     )
     tasks = {one.name: one.tasks for one in contributors if one.name is not None}
-    unused = hidden - {name.casefold() for name in tasks}
+    unused = hidden - {fold_name(name) for name in tasks}
     for name in (*tasks, *sorted(unused)):
-        print_text(f"{name}\t{tasks.get(name, 0)}\t{'hidden' if name.casefold() in hidden else 'shown'}")
+        print_text(f"{name}\t{tasks.get(name, 0)}\t{'hidden' if fold_name(name) in hidden else 'shown'}")
 
 
 @credit.command(name="hide", examples=[("hide a name", 'swarm-root credit hide "Buy Pills" --why spam')])
@@ -42,7 +43,7 @@ def hide_name(settings: RootSettings, name: str, why: str) -> None:
     _set_hidden(settings, name, why, is_hidden=True)
     print_text(f"the name {name} is hidden; the page follows within two minutes")
     contributors = read_ledger(settings, lambda reader: reader.list_contributors())
-    if not any((one.name or "").casefold() == name.casefold() for one in contributors):
+    if not any(fold_name(one.name or "") == fold_name(name) for one in contributors):
         print_text("no contributor has this name yet; see swarm-root credit list", err=True)
 
 

@@ -70,7 +70,13 @@ class RootDisplay:
         return describe_event(event, SENTENCES)
 
     def show_ready(
-        self, info: Ready, *, link_hint: str | None, login_note: str | None, install_lines: Sequence[str] = ()
+        self,
+        info: Ready,
+        *,
+        link_hint: str | None,
+        login_note: str | None,
+        install_lines: Sequence[str] = (),
+        has_public_status: bool = False,
     ) -> None:
         """Print the start-up summary."""
         say = self._screen.say
@@ -78,6 +84,8 @@ class RootDisplay:
         for label, description in info.components.describe():
             say(f"  {label:<10}{description}", wrap=False)
         say(self._locate("For a login link to its dashboard, run: swarm-root dashboard"))
+        if has_public_status:
+            say(f"Its public status is at {info.door}/status")
         say(f"The operator key is in {info.operator_key_file}")
         if login_note is not None:
             say(login_note[0].upper() + login_note[1:])

@@ -13,7 +13,7 @@ import re
 import shlex
 import signal
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -81,7 +81,13 @@ class Previews:
         self._semaphore: Final = asyncio.Semaphore(MAX_CONCURRENT_PREVIEWS)
 
     async def make(
-        self, url: str, *, fields: Mapping[str, str], each: str | None = None, examples: Mapping[str, str] | None = None
+        self,
+        url: str,
+        *,
+        fields: Mapping[str, str],
+        each: str | None = None,
+        examples: Mapping[str, str] | None = None,
+        require: Sequence[str] = (),
     ) -> Preview | Refusal:
         """Fetch a page and extract its rows.
 
@@ -90,6 +96,7 @@ class Previews:
             fields: Selectors by field name. If empty, the result is an overview of the page.
             each: A selector that produces one row per match.
             examples: Values on the page by field name, from which further selectors are learned.
+            require: The fields without which the page has no rows.
 
         Raises:
             MalformedInput: The URL is invalid.
@@ -97,6 +104,7 @@ class Previews:
         selector_args = [f"--extract={name}={selector}" for name, selector in fields.items()]
         selector_args += [f"--each={each}"] if each else []
         selector_args += [f"--example={name}={value}" for name, value in (examples or {}).items()]
+        selector_args += [f"--require={name}" for name in require]
         command = (*COMMAND, *self._options, *selector_args, "--", canonical(url))
         async with self._semaphore:
             process = await asyncio.create_subprocess_exec(

@@ -23,8 +23,10 @@ from aiohttp import web
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.http.auth import bearer, digest_of
 from rendezvous.api.http.envelope import STATUS_OF, data_response, error_response
+from rendezvous.api.http.page_routes import add_page
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Caller
+from rendezvous.api.pages import format_open_link
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Login, Logins, is_https, is_same_origin
 from rendezvous.dashboard.names import WorkerNames
@@ -71,7 +73,10 @@ def add_dashboard(app: web.Application, server: ApiServer) -> None:
     dashboard = Dashboard(server)
     server.ledger.subscribe(server.throughput.handle_events)
     for route in PAGES:
-        app.router.add_route(route.method, route.path, partial(dashboard.handle, route))
+        if route.tab:
+            add_page(app, route.path, partial(dashboard.handle, route))
+        else:
+            app.router.add_route(route.method, route.path, partial(dashboard.handle, route))
     app.router.add_get("/static/{digest}/{name}", dashboard.static)
     app.router.add_post("/login", dashboard.log_in)
     app.router.add_get("/login/{secret}", dashboard.offer_login)
@@ -164,9 +169,10 @@ class Dashboard:
             "tabs": [
                 (route.tab, route.path)
                 for route in PAGES
-                if route.tab and (not route.is_paid or self._server.publisher.payer is not None)
+                if route.tab and (not route.is_paid or self._server.money.payer is not None)
             ],
             "path": request.path,
+            "has_public_status": self._server.has_public_status,
             "now": self._server.wall(),
             "root": root,
             "link": lambda *parts, **queries: root + page_url(*map(str, parts), **queries),
@@ -276,7 +282,7 @@ class Dashboard:
         is_home = request.path == "/" and refusal.code is RefusalCode.UNAUTHORIZED
         charter = self._server.publisher.charter
         key_id = charter.key_id if charter.self_certified else None
-        values = {"to": to or "/", "error": refusal.message, "key_id": key_id}
+        values = {"to": to or "/", "error": refusal.message, "key_id": key_id, "join_link": format_open_link(charter)}
         page = Page("login.html", values, status=200 if is_home else STATUS_OF[refusal.code])
         return _html_response(*await self._render(request, page))
 

@@ -11,6 +11,7 @@ from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import MAX_COUNT
+from swarm.formatting.counts import number_of
 from swarm.model import Reason, Refusal, TaskId
 from swarm.web.capture import NO_ROUTE
 
@@ -116,7 +117,7 @@ async def retry(server: ApiServer, request: PageRequest) -> Page | Redirect | Re
         counts["refused"] += rejected
         counts["done"] += len(results) - rejected
         if after is None:
-            notice = f"{counts['done']} tasks requeued"
+            notice = f"{number_of(counts['done'], 'task')} requeued"
             if counts["refused"]:
                 notice += f"; {counts['refused']} rejected because a newer task replaced them or they cannot be funded"
             return Redirect(page_url("failed"), notice)

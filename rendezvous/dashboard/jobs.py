@@ -18,10 +18,9 @@ from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
 from rendezvous.dashboard.task_stream import build_task_stream
-from rendezvous.errors import job_not_found
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
-from rendezvous.policy.pauses import Scope
+from rendezvous.policy.pauses import Scope, pauses_of
 from swarm.content.task_names import is_call_task
 from swarm.crawler.jobs.crawls import format_command
 from swarm.crawler.links.skips import explain
@@ -84,6 +83,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
         first = reader.tasks(None, job_id, limit=1).items
         submission = read_submission(reader, job_id)
         is_held = read_funding_stall(server, reader, view) is not None
+        pause = None if view.done else pauses_of(reader.pauses()).jobs.get(job_id)
         return {
             "command": submission and format_command(submission),
             "job": view,
@@ -92,14 +92,14 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "chart": build_job_chart(reader, view, samples),
             "sites": sites[:MAX_SITES],
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],
-            "pause": next((rule for rule in reader.pauses() if rule.scope is Scope.JOB and rule.name == job_id), None),
+            "pause": pause,
             "spec": first[0].spec if first else {},
             "fields": reader.fields(job_id) if first and first[0].spec.get("extract") else None,
         }
 
     context = await server.ledger.read(load)
     if context is None:
-        return job_not_found(job_id)
+        return Refusal(RefusalCode.NOT_FOUND, f"job {job_id[:40]} not found; it may have been deleted")
     next_tasks = [] if context["pause"] else [site.task for site in context["sites"][:MAX_EXPLAINED_SITES]]
     diagnoses = await asyncio.gather(*map(partial(explain_task, server, owner=None), next_tasks))
     view: JobView = context["job"]

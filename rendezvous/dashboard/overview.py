@@ -78,10 +78,11 @@ async def overview(server: ApiServer, request: PageRequest) -> Page:
     now, alerts = server.wall(), server.alerts.active
     step_s = next((step_s for step_s in PERIODS if str(step_s) == request.query("step")), STEPS_S[0])
     workers = _describe_workers(server, await workers_api.read_cores(server))
+    workers["workers"] = await workers_api.add_credit(server, workers["workers"])
     live = {worker.ref for worker in server.fleet.live()}
 
     def load(reader: LedgerReader) -> dict[str, Any]:
-        jobs, counts, pauses = _list_recent_jobs(reader), reader.counts(), reader.pauses()
+        jobs, counts, pauses = _list_recent_jobs(reader), reader.counts(), reader.list_effective_pauses()
         unfinished = sum(tasks for status, tasks in counts.items() if status not in TERMINAL)
         found = [
             *problems.without_workers(unfinished, workers["online"]),

@@ -99,7 +99,7 @@ class PageRoute:
     Args:
         live: Whether the page refreshes itself. If so, the handler must return a ``Page`` or a ``Refusal``.
         tab: The label in the navigation bar, if the page is listed there.
-        is_paid: Whether the tab appears only in paid swarms.
+        is_paid: Whether the tab appears only in swarms that pay or have paid.
     """
 
     path: str

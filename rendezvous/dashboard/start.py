@@ -89,6 +89,8 @@ class CrawlForm:
     sample: str = ""
     cron: str = ""
     timezone: str = ""
+    #: Set if the form was opened to create a schedule.
+    schedule: str = ""
     #: What to do if a field's selector stops matching: a key of ``_DROP_ACTIONS``.
     pauses: str = ""
     #: Checkbox: spot-check results before accepting them.
@@ -181,7 +183,7 @@ def _parse_form(form: Mapping[str, str]) -> CrawlForm:
 async def form(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show the crawl form, either blank or copied from the job in the ``like`` parameter."""
     if not request.query("like"):
-        return _start_page(CrawlForm(url=request.query("url")))
+        return _start_page(CrawlForm(url=request.query("url"), schedule=request.query("schedule")))
     job_id = request.query("like")
     submission = await server.ledger.read(lambda reader: read_submission(reader, job_id))
     if submission is None or submission.crawl is None:
@@ -242,7 +244,7 @@ async def _make_preview(
     server: ApiServer, url: str, spec: Mapping[str, Any], examples: Mapping[str, str] | None = None
 ) -> Preview:
     preview = await _check_host_available(server, host_of(url)) or await server.previews.make(
-        url, fields=spec.get("extract", {}), each=spec.get("each"), examples=examples
+        url, fields=spec.get("extract", {}), each=spec.get("each"), examples=examples, require=spec.get("require", ())
     )
     if isinstance(preview, Refusal):
         raise MalformedInput(preview.message)

@@ -9,7 +9,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.reader import LedgerReader
-from swarm.model import Refusal, Transition
+from swarm.model import Refusal, RefusalCode, Transition
 
 PAGE_SIZE: Final = 100
 MAX_RECENT_TASKS: Final = 15
@@ -40,6 +40,7 @@ async def workers(server: ApiServer, request: PageRequest) -> Page:
         )
         for entry in matches[:PAGE_SIZE]
     ]
+    views = await workers_api.add_credit(server, views)
     return Page(
         "workers.html",
         {
@@ -55,7 +56,7 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
     """Show a worker's key figures, active and recent tasks, quarantines and details."""
     entry = workers_api.find_worker(server, request.path("id"))
     if entry is None:
-        return workers_api.unknown_worker(request.path("id"))
+        return await _explain_unknown_worker(server, request.path("id"))
     ref, now = entry.ref, server.wall()
     cores = await workers_api.read_cores(server)
 
@@ -79,3 +80,12 @@ async def worker(server: ApiServer, request: PageRequest) -> Page | Refusal:
     (context["worker"],) = await workers_api.add_earnings(server, [context["worker"]], wait=False)
     context["is_shared"] = sum(other.payout == entry.payout for other in server.fleet.all()) > 1
     return Page("worker.html", context)
+
+
+async def _explain_unknown_worker(server: ApiServer, worker_id: str) -> Refusal:
+    address = worker_id.partition(":")[0]
+    if revoked_by := await server.ledger.read(lambda reader: reader.find_revoker(address), brief=True):
+        return Refusal(RefusalCode.NOT_FOUND, f"this worker was revoked by {revoked_by}")
+    if address == worker_id:  # several workers may share it
+        return workers_api.unknown_worker(worker_id)
+    return Refusal(RefusalCode.NOT_FOUND, "this worker was not found; it may have been removed")

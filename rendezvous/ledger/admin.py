@@ -378,4 +378,18 @@ def _apply_to_selection(
         after = 0 if op.after is None else tx.tasks_by_id([op.after])[op.after].seq
         batch = [row for row in tx.select(job_query, job=op.job, after=after) if op.owner in (None, row.owner)]
         outcomes += [TaskOutcome(task=row.id, fence=row.fence, outcome=handle(row)) for row in batch]
+    if op.owner is None and op.after is None:
+        _log_selection(tx, op, [one.task for one in outcomes if not isinstance(one.outcome, Refusal)])
     return tuple(outcomes)
+
+
+def _log_selection(tx: Transaction, op: Cancel | Replay, changed: list[TaskId]) -> None:
+    """Record an operator's action in the audit log. Programs cancel tasks routinely, so only their history has that."""
+    if not changed:
+        return
+    if op.job is not None:
+        action = "cancelled" if isinstance(op, Cancel) else "retried"
+        log_action(tx, who=op.who, action=action, subject=f"job {op.job}", why="")
+    elif isinstance(op, Replay):
+        subject = f"task {changed[0]}" if len(changed) == 1 else f"{len(changed):,} tasks"
+        log_action(tx, who=op.who, action="retried", subject=subject, why="")

@@ -14,9 +14,11 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
+from swarm.formatting.names import fold_name
 from swarm.wire.credit import CreditView
 
 _SET_NAME: Final = Sql("UPDATE workers SET credit_name = :name WHERE n = :n")
+_HIDDEN: Final = Sql("SELECT name FROM hidden_names")
 _HIDE: Final = Sql("INSERT INTO hidden_names (name) VALUES (:name) ON CONFLICT DO NOTHING")
 _SHOW: Final = Sql("DELETE FROM hidden_names WHERE name = :name")
 
@@ -52,8 +54,12 @@ def set_credit_name(tx: Transaction, op: SetCreditName) -> None:
 
 
 def hide_name(tx: Transaction, op: HideName) -> bool:
-    if not tx.db.run(_HIDE if op.is_hidden else _SHOW, name=op.name.casefold()):
+    key = fold_name(op.name)
+    stored = [name for (name,) in tx.db.rows(_HIDDEN) if fold_name(name) == key]
+    if bool(stored) == op.is_hidden:
         return False
+    for name in stored or [key]:
+        tx.db.run(_HIDE if op.is_hidden else _SHOW, name=name)
     log_action(tx, who=op.who, action="hid name" if op.is_hidden else "showed name", subject=op.name, why=op.why)
     return True
 
@@ -99,5 +105,5 @@ class CreditReader(Reader):
         return {day: int(tasks) for day, tasks in self._database.rows(sql, day=since_day)}
 
     def list_hidden_names(self) -> set[str]:
-        """Return the hidden names, in the form of ``str.casefold``."""
-        return {name for (name,) in self._database.rows("SELECT name FROM hidden_names")}
+        """Return the hidden names, in the form of ``fold_name``."""
+        return {fold_name(name) for (name,) in self._database.rows("SELECT name FROM hidden_names")}

@@ -31,7 +31,7 @@ from rendezvous.ledger.state.hosts import bucket_of
 from rendezvous.ledger.state.storage_limits import StorageReader
 from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
 from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.pauses import Pause
+from rendezvous.policy.pauses import Pause, Scope
 from rendezvous.policy.rate_limit import FOREVER, compute_wait_s
 from swarm.model import Refusal, TaskId
 
@@ -89,9 +89,24 @@ class LedgerReader(
         swarm = [] if pauses.swarm is None else [pauses.swarm]
         return [*swarm, *pauses.hosts.values(), *pauses.jobs.values()]
 
-    def has_payer(self) -> bool:
-        """Return whether a root with a wallet has ever used this ledger."""
-        return bool(self._database.rows("SELECT address FROM senders LIMIT 1"))
+    def list_effective_pauses(self) -> list[Pause]:
+        """Return the pauses, except those of jobs that have ended. Those apply again if a task is retried."""
+
+        def has_ended(job: str) -> bool:
+            view = self.job(job)
+            return view is None or view.done
+
+        return [pause for pause in self.pauses() if pause.scope is not Scope.JOB or not has_ended(pause.name)]
+
+    def find_revoker(self, owner: str) -> str | None:
+        """Return the operator who revoked a requester or a worker's address, or None if it is not revoked."""
+        row = self._database.row("SELECT who FROM revocations WHERE owner = :owner", owner=owner)
+        return None if row is None else str(row.who)
+
+    def find_last_payer(self) -> str | None:
+        """Return the address that paid last, or None if no root with a wallet has used this ledger."""
+        row = self._database.row("SELECT address FROM senders ORDER BY held_until DESC LIMIT 1")
+        return None if row is None else str(row.address)
 
     def term(self) -> int:
         """Return the term started by the last restore, or 0 if the ledger was never restored."""

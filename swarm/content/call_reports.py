@@ -50,6 +50,16 @@ class Raised(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: Its state, causes and members were left out, and its message was cut.
     is_shortened: bool = False
 
+    def describe_causes(self) -> list[str]:
+        """Return the class and the message of each cause, the most direct one first."""
+        lines = []
+        cause = self.cause
+        while cause is not None:
+            name = cause.classes[0][1] if cause.classes else BaseException.__name__
+            lines.append(f"{name}: {cause.message}" if cause.message else name)
+            cause = cause.cause
+        return lines
+
 
 class Report(msgspec.Struct, frozen=True, omit_defaults=True):
     error: Raised | None = None

@@ -1,4 +1,4 @@
-"""Text for people: sizes, durations, working hours, time estimates, escaping for terminals and shells, and secrets.
+"""Text for people: sizes, durations, working hours, estimates, names, escaping for terminals and shells, and secrets.
 
 It imports no other part of the project.
 """

@@ -158,6 +158,11 @@ class JobView(Response, frozen=True):
     #: What workers are installing or downloading for an unfinished job. Omitted from lists.
     preparations: tuple[PreparationView, ...] = ()
 
+    @property
+    def is_cancelled(self) -> bool:
+        """True if the job has ended with cancelled tasks."""
+        return self.done and bool(self.counts.get("cancelled"))
+
 
 class Heartbeat(Request, frozen=True):
     """A sign that a program still uses its job."""

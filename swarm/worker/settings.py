@@ -11,6 +11,7 @@ import attrs
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.formatting.hours import Hours, parse_window
+from swarm.formatting.names import is_printable_name
 from swarm.net.bind import Bind, parse_bind
 from swarm.process.settings import (
     amount_wei,
@@ -58,7 +59,7 @@ def _label(value: str) -> str:
 
 def _name(value: str) -> str:
     name = text(value)
-    if len(name) > 64 or not name.isprintable():
+    if len(name) > 64 or not is_printable_name(name):
         raise ValueError("a name of at most 64 printable characters")
     return name
 

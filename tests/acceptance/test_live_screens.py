@@ -29,12 +29,13 @@ def wait_for(terminal, pattern, **options):
 
 def test_the_root_shows_its_link_and_its_workers(tmp_path):
     bind = f"127.0.0.1:{free_port()}"
-    arguments = ["run", "--data", str(tmp_path / "root"), "--bind", bind, "--p2p", "off"]
+    arguments = ["run", "--data", str(tmp_path / "root"), "--bind", bind, "--p2p", "off", "--public-status"]
     with (
         Scene(tmp_path) as scene,
         Terminal([*command("swarm-root"), *arguments], {"SWARM_PROFILE": str(tmp_path / "profile.json")}) as root,
     ):
         wait_for(root, "Waiting for workers…")
+        assert f"Its public status is at http://{bind}/status" in root.lines
         assert root.lines[0] == f"The root is running at http://{bind}"
         link = re.fullmatch(r"  swarm-worker '(\S+)'", root.lines[root.lines.index("To add a worker, run:") + 1])[1]
         assert f"  swarm-worker '{link}' --accept-code" in root.lines

@@ -107,7 +107,7 @@ def test_operator_can_pause_quarantine_revoke_and_fail(scene: Scene) -> None:
 
     actions = [line.split("\t")[1:3] for line in _root(root, "history").splitlines()]
     assert [action for _, action in actions] == [
-        "admitted", "failed", "revoked", "quarantine_lifted", "quarantined", "resumed", "paused"
+        "admitted", "retried", "failed", "revoked", "quarantine_lifted", "quarantined", "resumed", "paused"
     ]  # fmt: skip
     assert {author for author, _ in actions} == {"operator"}
 

@@ -207,6 +207,8 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         assert paid.state(task) is TaskState.PAID
         (funded,) = root.api.submit([noop(more={"reward_wei": str(REWARD), "requires": {"labels": ["late"]}})])["tasks"]
         until(lambda: root.api.task(funded["id"]).get("on_chain"), "the waiting task to be funded")
+    until(lambda: "node is unreachable" in root.api.read_page("/money"), "the outage", guard=[root.process])
+    assert "out of date, as of block" in root.api.read_page("/money")
     with running_hardhat(port):
         paid.ask("hardhat_setBalance", paid.chain.signer.address, hex(10**21))
         paid.ask("hardhat_mine", hex(50))
@@ -214,6 +216,8 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         (alert,) = [entry for entry in root.process.events("chain_alert") if entry["code"] == "chain_lost"]
         assert "nothing is signed or sent" in alert["message"]
         assert "swarm-root contract reset" in alert["hint"]
+        until(lambda: "nothing is signed or sent" in root.api.read_page("/money"), "the alert on the Money page")
+        assert "as of block" not in root.api.read_page("/money")
 
         (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
         view = until(

@@ -39,7 +39,8 @@ async def start_lab(api: ApiHarness) -> Lab:
 
     broken = await api.worker("broken")
     (grant,) = (await broken.poll(want=1, hello=build_hello(BROKEN, "0123456789ab")))["grants"]
-    error = Raised(classes=(("builtins", "OSError"),), message=MARKUP, frames=("lab.py:3 in fit",))
+    cause = Raised(classes=(("builtins", "KeyError"),), message=MARKUP)
+    error = Raised(classes=(("builtins", "OSError"),), message=MARKUP, frames=("lab.py:3 in fit",), cause=cause)
     failure = {"reason": "executor_error", "detail": f"OSError: {MARKUP}", "retryable": False}
     report = encode_report(error, f"loading\n{MARKUP}\n")
     await broken.poll(failed=[{"task": grant["task"]["id"], "fence": grant["fence"], "report": report, **failure}])

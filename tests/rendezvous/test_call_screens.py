@@ -66,7 +66,7 @@ def test_requester_sees_calls_errors_and_output(stage):
     assert tasks[1].startswith(f"{lab.tasks[0][-8:]} OSError fit(0, k=2) {BROKEN} ")
     assert tasks[2].startswith(f"{lab.tasks[1][-8:]} active fit(1, k=2) attic ")
     task = show(lab.carol, "show", lab.tasks[0])
-    assert "call fit(0, k=2)" in task
+    assert {"call fit(0, k=2)", f"caused by KeyError: {escaped}"} <= set(task)
     assert task[task.index("end of its output:") :][1:3] == ["loading", escaped]
     why = show(lab.carol, "why", lab.job[-8:])
     assert why == [f"the job's oldest unfinished task is {lab.tasks[1][-8:]}", "the task is running on attic"]

@@ -148,6 +148,11 @@ class Route:
         return next(iter(typing.get_args(typing.get_type_hints(self.handler)["call"])), None)
 
     @property
+    def is_page(self) -> bool:
+        """Whether the response is a page for people."""
+        return self.media == "text/html"
+
+    @property
     def summary(self) -> str:
         """The first line of the handler's docstring."""
         return (inspect.getdoc(self.handler) or "").partition("\n")[0]

@@ -85,6 +85,8 @@ class StatusView(Response, frozen=True):
     #: The number of live workers that accept code only from named requesters, for each of those names.
     code_workers_by_sender: dict[str, int] = msgspec.field(default_factory=dict)
     components: Components | None = None
+    #: Rewards that are earned but not paid. Absent if the swarm has never paid, or while payments are being added up.
+    pending_wei: str | None = None
 
 
 class WebhookTestView(Response, frozen=True):
@@ -125,6 +127,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
     cores = await read_cores(server)
     total_cores = sum_cores(server, cores)
     senders = _list_accepted_senders(server)
+    totals = await server.money.read_totals(wait=False)
     return StatusView(
         name=server.publisher.charter.name,
         version=__version__,
@@ -149,6 +152,7 @@ async def status(server: ApiServer, call: Call) -> StatusView:
         peer=peer.id if peer else None,
         peer_addrs=peer.addrs if peer else (),
         components=server.components,
+        pending_wei=None if totals is None else str(totals.owed_wei),
         alerts=_alert_views(server),
         stalls=await find_trust_stalls(server),
         **operator_state,
@@ -183,7 +187,7 @@ def _read_operator_state(reader: LedgerReader, *, now: float) -> dict[str, Any]:
     for pinned in reader.approvals():
         versions.setdefault(pinned.name, []).append(pinned.version)
     return {
-        "paused": tuple(map(pause_view, reader.pauses())),
+        "paused": tuple(map(pause_view, reader.list_effective_pauses())),
         "quarantines": tuple(
             copy_as(QuarantineView, entry, worker=id_of(entry.worker), left_s=round(entry.left_s, 1))
             for entry in reader.quarantines(now=now, limit=MAX_LISTED_QUARANTINES)

@@ -178,7 +178,8 @@ async def add_earnings(server: ApiServer, views: Sequence[WorkerView], *, wait: 
     return [msgspec.structs.replace(item, earnings=earnings.get(item.payout)) for item in views]
 
 
-async def _add_credit(server: ApiServer, views: Sequence[WorkerView]) -> list[WorkerView]:
+async def add_credit(server: ApiServer, views: Sequence[WorkerView]) -> list[WorkerView]:
+    """Return worker views with the totals of their accepted tasks."""
     workers = [WorkerRef(item.address, item.instance) for item in views]
     found = await server.ledger.read(lambda reader: reader.read_credits(workers))
     return [msgspec.structs.replace(item, credit=found.get(ref)) for item, ref in zip(views, workers, strict=True)]
@@ -202,7 +203,7 @@ async def workers(server: ApiServer, call: Call) -> Page | Refusal:
     )
     remaining = [item for item in views if item.id > after]
     limit = call.queries["limit"]
-    items = await _add_credit(server, remaining[:limit])
+    items = await add_credit(server, remaining[:limit])
     if (requester := call.identity.owner_filter) is None:
         items = await add_earnings(server, items)
     else:
@@ -296,7 +297,7 @@ async def worker(server: ApiServer, call: Call) -> WorkerDetail | Refusal:
         lambda reader: (reader.leases_of(ref), reader.spot_checks(now=now).get(ref))
     )
     cores = await read_cores(server)
-    views = await _add_credit(server, [view(server, worker, len(leases), checked, cores=cores.get(ref))])
+    views = await add_credit(server, [view(server, worker, len(leases), checked, cores=cores.get(ref))])
     (item,) = await add_earnings(server, views)
     return copy_as(WorkerDetail, item, tasks=tuple(lease.task for lease in leases))
 

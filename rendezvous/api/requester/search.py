@@ -57,7 +57,10 @@ async def find_matches(server: ApiServer, text: str, owner: str | None) -> Searc
 
 
 def _describe_job(job: JobView) -> SearchMatch:
-    return SearchMatch(type="job", id=job.id, name=job.name or "", status="finished" if job.done else "running")
+    status = "running"
+    if job.done:
+        status = "cancelled" if job.is_cancelled else "finished"
+    return SearchMatch(type="job", id=job.id, name=job.name or "", status=status)
 
 
 async def _find_workers(server: ApiServer, text: str) -> list[SearchMatch]:

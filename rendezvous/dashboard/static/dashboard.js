@@ -58,20 +58,23 @@ async function refresh() {
   try {
     const headers = etag ? { "If-None-Match": etag } : {};
     const response = await fetch(location.href, { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
-    const page = response.ok ? new DOMParser().parseFromString(await response.text(), "text/html") : null;
-    if (response.status === 401 || page?.getElementById("key")) { // the home page serves the login form with a 200
+    const page = new DOMParser().parseFromString(await response.text(), "text/html");
+    if (response.status === 401 || page.getElementById("key")) { // the home page serves the login form with a 200
       staleBanner.textContent = "You are logged out. Reload this page to log in.";
       staleBanner.hidden = false;
       return;
     }
-    if (page) {
+    const refusal = page.getElementById("refusal");
+    if (response.ok) {
       etag = response.headers.get("ETag");
       updatePage(page);
+    } else if (refusal) {
+      staleBanner.textContent = `${refusal.textContent}. Last updated at ${lastUpdated.toLocaleTimeString()}.`;
     } else if (response.status !== 304) {
-      throw new Error(response.statusText);
+      throw new Error(response.statusText); // from a proxy
     }
-    lastUpdated = new Date();
-    staleBanner.hidden = true;
+    if (!refusal) lastUpdated = new Date();
+    staleBanner.hidden = !refusal;
   } catch {
     staleBanner.textContent = `The root is not responding. Last updated at ${lastUpdated.toLocaleTimeString()}. `
       + "Run swarm doctor on the root's machine. Jobs resume when it is back.";

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import attrs
@@ -16,6 +17,7 @@ from rendezvous.policy.pauses import THE_IMPORT
 from swarm.content.task_names import name_result
 from swarm.formatting.forecast import Sample
 from swarm.formatting.ids import PART_OF_ID
+from swarm.formatting.names import fold_name, normalize_name
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.wire import MAX_INT, JobView, Page
 from swarm.wire.jobs import MAX_SILENCE_S
@@ -142,21 +144,27 @@ class JobReader(LazyRunReader):
     def find_jobs(self, text: str, owner: str | None, *, limit: int) -> list[JobView]:
         """Return the jobs whose names contain a text, or whose IDs start or end with it, newest first.
 
-        This may scan all jobs. SQLite ignores the case of ASCII letters only.
+        This may scan all jobs. SQL ignores the case of ASCII letters only, so other characters are compared here.
         """
         sql = """
-            SELECT n FROM jobs
-            WHERE (owner = :owner OR :owner IS NULL)
+            SELECT n, name FROM jobs
+            WHERE (owner = :owner OR :owner IS NULL) AND n < :before
                 AND (lower(name) LIKE lower(:name) ESCAPE '!' OR id LIKE :id_start OR id LIKE :id_end)
             ORDER BY n DESC LIMIT :limit
         """
-        name = "%" + re.sub("[!%_]", r"!\g<0>", text) + "%"
+        escaped = re.sub("[!%_]", r"!\g<0>", normalize_name(text))
+        name = re.sub(r"[^\x00-\x7f]+", "%", f"%{escaped}%")
         id_start = id_end = ""
         if PART_OF_ID.fullmatch(text.lower()):
             id_start = f"{text.lower()}%"
             id_end = f"%{text.lower()}"
-        rows = self._database.rows(sql, owner=owner, name=name, id_start=id_start, id_end=id_end, limit=limit)
-        return list(self._jobs([row.n for row in rows]).values())
+        read = partial(self._database.rows, sql, owner=owner, name=name, id_start=id_start, id_end=id_end)
+        found: list[int] = []
+        before = MAX_INT
+        while len(found) < limit and (rows := read(before=before, limit=limit if text.isascii() else MAX_PAGE_SIZE)):
+            found += [row.n for row in rows if text.isascii() or fold_name(text) in fold_name(row.name)]
+            before = rows[-1].n
+        return list(self._jobs(found[:limit]).values())
 
     def running_jobs(self, limit: int) -> list[JobView]:
         """Return unfinished jobs, newest first, from the latest ``JOBS_SEARCHED`` jobs and those with active tasks."""

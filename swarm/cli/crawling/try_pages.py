@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -34,6 +34,7 @@ from swarm.crawler.outputs.rows import URL_FIELDS
 from swarm.crawler.reports.failures import find_advice
 from swarm.formatting import shell
 from swarm.jobs.option_types import Part
+from swarm.model import Reason
 from swarm.process.command_line import Command, print_error
 from swarm.storage.outfile import open_outfile
 from swarm.web.capture import Capture, TaskDeferred, TaskFailed
@@ -200,6 +201,7 @@ async def _try_one(
     records = [orjson.loads(line) for line in parsed.records.splitlines()]
     if fields:
         await try_hints.explain_fields(page, parser, spec, records, flags)
+        _check_required(spec, parsed.found)
         await try_hints.suggest_click(page, parser, spec, records)
     else:
         records = [overview | {"final_url": page.final_url} | records[0]]
@@ -223,6 +225,13 @@ async def _try_one(
         extra[WARNING] = "; ".join(page.page.warnings)
         click.echo(f"warning: {response.url}: {extra[WARNING]}", err=True)
     return [record | extra for record in records]
+
+
+def _check_required(spec: Mapping[str, Any], found: Container[str]) -> None:
+    from swarm.crawler.extract.required import describe_missing
+
+    if missing := describe_missing(spec.get("require", ()), found):
+        raise TaskFailed(Reason.SELECTOR_MISSING, missing)
 
 
 def _save_screenshot(url: str, image: bytes) -> str:

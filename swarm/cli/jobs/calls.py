@@ -108,6 +108,12 @@ def print_calls(tasks: Sequence[TaskView], names: Mapping[str, str]) -> None:
     print_table(columns, rows, empty="", cut=("call", "worker", "detail"))
 
 
+def describe_causes(task: TaskView) -> list[tuple[str, object]]:
+    """Return a line for each cause of a failed call's exception."""
+    error = decode_report(task.report).error
+    return [] if error is None else [("caused by", cause) for cause in error.describe_causes()]
+
+
 def describe_call(task: TaskView) -> Iterator[tuple[str, object]]:
     """Yield the lines of ``swarm show`` that only a call has."""
     bundle = read_bundle(task.kind, task.spec)

@@ -202,6 +202,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
     detail, frames = split_traceback(task.detail or "")
     pairs += [("reason", task.reason), ("detail", detail)]
     pairs += [("" if index else "traceback", frame) for index, frame in enumerate(frames)]
+    pairs += calls.describe_causes(task)
     naming = get_naming(task.urls, task.meta, task.kind)
     subject = naming.describe_subject(task)
     names = _load_worker_names(client)

@@ -90,6 +90,8 @@ def _summarize(status: Mapping[str, Any]) -> Iterator[tuple[str, object]]:
         yield "results", _PUBLIC_RESULTS
     yield "peer", status.get("peer") or "peer-to-peer networking is off"
     yield from msgspec.convert(status.get("components", {}), Components).describe()
+    if pending_wei := int(status.get("pending_wei", 0)):
+        yield "rewards", f"{format_eth(pending_wei)} pending"
     if accounts := status.get("awaiting_funding"):
         yield "funding", f"awaited by {number_of(accounts, 'account')}"
 

@@ -1,11 +1,13 @@
 """The public status, which needs no key."""
 
 import asyncio
+import itertools
 
 import pytest
 from sqlalchemy import text
 
 from harness.api import running_api
+from rendezvous.ledger.credit import HideName
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.reading import ReadingDatabase
 
@@ -90,3 +92,39 @@ async def test_a_flood_adds_no_query(tmp_path, database, workers, monkeypatch):
     assert status["accepted_tasks"] == sum(one["tasks"] for one in status["contributors"]) == 2 * 365 * workers
     assert {day["tasks"] for day in status["days"]} == {2 * workers}
     assert len(status["contributors"]) == 101
+
+
+async def test_pages_accept_shared_links_but_the_api_is_strict(tmp_path):
+    async with running_api(tmp_path, public_status=True) as api:
+        for path, suffix in itertools.product(("/status", "/join", "/docs"), ("", "/", "?fbclid=x", "/?a=%20")):
+            for method in ("GET", "HEAD"):
+                async with api.http.request(method, api.url + path + suffix) as response:
+                    assert (response.status, response.content_type, response.url.path) == (200, "text/html", path)
+        async with api.http.head(api.url) as response:
+            assert response.status == 200
+        assert [(await api.anyone.get(path)).status for path in ("/status.json?a=x", "/status.json/")] == [400, 404]
+
+
+@pytest.mark.parametrize("is_hidden", [False, True])
+async def test_both_encodings_of_an_accent_are_one_name(tmp_path, is_hidden):
+    composed, decomposed = "Zo\xeb", "Zoe\u0308"
+    async with running_api(tmp_path, public_status=True) as api:
+        for label, name in (("alice", composed), ("bob", decomposed)):
+            worker = await api.worker(label)
+            await complete_task(api, worker)
+            await worker.post("/v1/credit", {"name": name})
+        await api.server.ledger.call(HideName(name=decomposed.upper(), is_hidden=is_hidden, who="olga"))
+        (row,) = (await api.anyone.get("/status.json")).data["contributors"]
+
+    assert (row["name"], row["workers"]) == (None if is_hidden else composed, 2)
+
+
+async def test_names_may_have_joiners_but_no_direction_controls(tmp_path):
+    accepted = ("\u0639\u0644\u06cc\u200c\u0631\u0636\u0627", "\U0001f469\u200d\U0001f52c lab")
+    refused = ("\xe9\u202eba", "\xe9\u2067ba", "Buy\u200dPills", "\u200c")
+    async with running_api(tmp_path) as api:
+        worker = await api.worker("alice")
+        for name in accepted:
+            assert (await worker.post("/v1/credit", {"name": name})).data["name"] == name
+        for name in refused:
+            assert (await worker.post("/v1/credit", {"name": name})).status == 400

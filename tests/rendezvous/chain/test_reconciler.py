@@ -140,9 +140,18 @@ async def test_chain_outage_alerts_and_payments_resume(tmp_path: Path) -> None:
 async def test_brief_outage_does_not_alert(tmp_path: Path) -> None:
     async with fake_reconciler(tmp_path, alert_after_s=1_000.0) as (chain, _, reconciler):
         await reconciler.sweep()
+        before = reconciler.node_status()
         chain.down = True
         await reconciler.sweep()
         assert reconciler.alerts.active == ()
+        during = reconciler.node_status()
+        chain.down = False
+        await reconciler.sweep()
+        after = reconciler.node_status()
+
+    assert (before.error, after.error) == (None, None)
+    assert str(during.error).startswith("the Ethereum node is unreachable")
+    assert 0 < (before.read_at or 0) == during.read_at < (after.read_at or 0)
 
 
 async def test_chain_mismatch_alerts_immediately(tmp_path: Path) -> None:

@@ -35,6 +35,7 @@ def test_pages_lead_from_a_search_to_a_failed_calls_output(dashboard, root):
     expect(dashboard.get_by_role("heading", level=1)).to_have_text("fit(0, k=2) failed")
     assert dashboard.url.endswith(f"/tasks/{lab.tasks[0]}")
     expect(dashboard.locator("#output")).to_contain_text("loading\n<img src=x>")
+    expect(dashboard.get_by_text("Caused by KeyError: <img src=x>")).to_be_visible()
     expect(dashboard.locator("main img")).to_have_count(0)
 
 

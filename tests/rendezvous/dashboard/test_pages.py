@@ -168,7 +168,7 @@ def test_pages_do_not_wait_for_payment_totals(dashboard: Page, root: Root) -> No
     server.publisher.charter, server.money.is_loading = attrs.evolve(unpaid, ethereum=ethereum), True
     try:
         assert accessibility_problems(dashboard, "/money") == []
-        paid = dashboard.locator(".figures li").first
+        paid = dashboard.locator(".figures li", has_text="Paid to workers")
         expect(paid).to_have_text("Paid to workers – adding up the payments…")
         server.money.is_loading = False
         expect(paid).to_have_text("Paid to workers 0 eth in final blocks")
@@ -211,3 +211,24 @@ def test_long_cell_does_not_break_the_words_of_a_heading(dashboard: Page, root: 
 
     assert dashboard.get_by_role("columnheader", name="Minimum time").evaluate(count_lines) == 1
     root.call(root.stage.operator.post, f"/v1/jobs/{job}/cancel")
+
+
+def test_open_page_reports_a_revoked_worker(dashboard: Page, root: Root) -> None:
+    worker = root.call(root.stage.worker, "w4")
+    root.call(worker.poll)
+    dashboard.goto(f"/workers/{worker.address}")
+
+    root.call(root.stage.operator.post, "/v1/admin/revoke", {"owner": worker.address, "why": "broken"})
+
+    expect(dashboard.locator("#stale")).to_contain_text("This worker was revoked by operator. Last updated at")
+
+
+def test_open_page_reports_a_deleted_job(dashboard: Page, root: Root) -> None:
+    tasks = [{"kind": "noop", "urls": ["http://gone.example/"]}]
+    job = root.call(root.stage.operator.post, "/v1/tasks", {"tasks": tasks}).data["job"]
+    root.call(root.stage.operator.post, f"/v1/jobs/{job}/cancel")
+    dashboard.goto(f"/jobs/{job}")
+
+    root.call(root.stage.operator.call, "DELETE", f"/v1/jobs/{job}")
+
+    expect(dashboard.locator("#stale")).to_contain_text("not found; it may have been deleted")

@@ -18,3 +18,23 @@ def test_names_stay_text_and_fit_a_phone(visitor, root):
     assert sorted(visitor.locator("tbody bdi").all_inner_texts()) == sorted(NAMES)
     visitor.get_by_role("link", name="run a worker").click()
     expect(visitor.locator("#placeholder")).to_be_hidden()
+
+
+def test_shared_join_link_completes_the_commands(visitor, root):
+    visitor.goto("/join/?utm_source=newsletter#invite.key")
+
+    expect(visitor.locator("#join")).to_contain_text(f"swarm-worker '{root.url}/join#invite.key'")
+    buttons = visitor.locator(".copyable button")
+    buttons.nth(0).click()
+    buttons.nth(1).click()
+    assert buttons.all_inner_texts()[:2] == ["Copy", "Copied"]
+
+
+def test_visitor_of_an_open_swarm_needs_no_operator(visitor):
+    for path, link in (("/", "run a worker"), ("/join", "use its public link")):
+        visitor.goto(path)
+        visitor.get_by_role("link", name=link).click()
+        expect(visitor.locator("#join")).to_contain_text("/join#.")
+    visitor.goto("/")
+    visitor.get_by_role("link", name="public status").click()
+    expect(visitor.get_by_role("heading", name="Swarm status")).to_be_visible()

@@ -61,10 +61,11 @@ def test_failed_schedule_needs_attention(dashboard: Page, root: Root) -> None:
 
 
 def test_crawl_form_creates_schedule(dashboard: Page, root: Root) -> None:
-    dashboard.goto("/start")
+    dashboard.goto("/schedules")
+    dashboard.get_by_role("link", name="Schedule a crawl").click()
+    expect(dashboard.locator("button.main")).to_have_text("Schedule")
     dashboard.get_by_label("Start URL", exact=True).fill("https://teas.example/")
     dashboard.get_by_label("Job name").fill("All teas, weekly")
-    dashboard.get_by_text("Or run it on a schedule").click()
     dashboard.get_by_label("Cron expression").fill("each Monday")
     dashboard.get_by_role("button", name="Schedule").click()
     expect(dashboard.get_by_role("alert")).to_contain_text("invalid cron expression")

@@ -1,0 +1,36 @@
+"""The alert for rewards that are owed while the root runs without ``--rpc``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from typing import Final
+
+from rendezvous.api.resources import ApiServer
+from swarm.errors import LedgerUnavailable
+
+PAYMENTS_OFF: Final = "payments_off"
+#: Tasks that were funded earlier can still earn rewards.
+CHECK_INTERVAL_S: Final = 30.0
+
+
+async def watch_owed_rewards(server: ApiServer) -> None:
+    """Update the alert until cancelled. Return at once if this root pays, or if the swarm has never paid."""
+    while server.publisher.payer is None:
+        with contextlib.suppress(LedgerUnavailable):  # the outage has its own alert
+            if await server.money.find_payer() is None:
+                return
+            await update_owed_alert(server)
+        await asyncio.sleep(CHECK_INTERVAL_S)
+
+
+async def update_owed_alert(server: ApiServer) -> None:
+    """Raise or resolve the alert of a root that does not pay."""
+    from swarm.eth.amounts import format_eth  # an unpaid root loads no payment code
+
+    totals = await server.money.read_totals()
+    if totals is None or not totals.owed_wei:
+        server.alerts.end(PAYMENTS_OFF)
+        return
+    message = f"workers are owed {format_eth(totals.owed_wei)}, but payments are off"
+    server.alerts.begin(PAYMENTS_OFF, message, hint="restart the root with --rpc URL")
