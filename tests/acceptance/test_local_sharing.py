@@ -180,7 +180,7 @@ def test_retried_job_waits_for_its_own_command(scene: Scene, site: Site) -> None
         assert program.wait(TEST_TIMEOUT_S) == code, program.tail()
         return program.log.read_text()
 
-    run("submit", "submit", f"{site.url}/private")  # it fails without --allow-private
+    run("submit", "submit", f"{site.url}/private", code=4)  # it fails without --allow-private
     job = list_jobs(scene)[0]["id"]
     other = crawl(scene, site, "a", "--allow-private", "on")
     until(lambda: len(site.list_agents("/a/")) > 1, "a page", guard=[other])
