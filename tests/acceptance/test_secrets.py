@@ -110,10 +110,10 @@ def test_with_a_label_such_a_call_fails_with_the_remedy(caller, lab):
     assert compare(caller, source, *options, "--env", "DB_PW")[1] == {"os.getenv"}
 
 
-def test_a_module_that_only_reads_a_token_on_import_still_runs_on_workers(caller, lab):
+def test_a_module_that_reads_a_token_on_import_runs_on_workers_if_the_gap_is_accepted(caller, lab):
     write_files(caller.directory, {"app/config.py": "import os\nTOKEN = os.getenv('API_TOKEN')\ndef f(): return 1"})
     source = "import config\nprint(multiprocessing.Pool().apply(config.f))"
-    assert compare(caller, source, "--label", "sandbox:files")[1] == {"config.f"}
+    assert compare(caller, source, "--label", "sandbox:files", "--accept-gaps")[1] == {"config.f"}
 
 
 def test_a_refused_argument_fails_only_its_own_call(caller, lab):
