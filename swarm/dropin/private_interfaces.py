@@ -17,20 +17,23 @@ PYTHON: Final = {
     "_collections_abc": "Mapping",
     "_frozen_importlib": "_find_and_load",
     "_frozen_importlib_external": "FileFinder",
+    "_imp": "create_dynamic exec_dynamic",
     "_io": "open",
     "_posixshmem": "shm_open",
     "_socket": "socket",
     "_thread": "LockType._at_fork_reinit RLock._at_fork_reinit",
     "abc": "_get_dump",
     "concurrent.futures.process": "_ExceptionWithTraceback _RemoteTraceback _WorkItem _global_shutdown",
+    "concurrent.futures.thread": "_threads_queues _worker",
     "concurrent.futures:Future": "_condition _exception _invoke_callbacks _state",
     "concurrent.futures:ProcessPoolExecutor": (
         "_broken _max_workers _mp_context _pending_work_items _processes _shutdown_thread"
     ),
     "logging": "_handlerList",
     "multiprocessing.pool": (
-        "ApplyResult._event ApplyResult._set CLOSE INIT MaybeEncodingError RUN RemoteTraceback TERMINATE "
-        "ThreadPool._get_sentinels _PoolCache.notifier _helper_reraises_exception mapstar starmapstar"
+        "ApplyResult._error_callback ApplyResult._event ApplyResult._set CLOSE INIT MaybeEncodingError RUN "
+        "RemoteTraceback TERMINATE ThreadPool._get_sentinels _PoolCache.notifier _helper_reraises_exception "
+        "mapstar starmapstar"
     ),
     "multiprocessing.pool:Pool": (
         "_cache _change_notifier _handle_tasks _inqueue _map_async _outqueue _pool _processes _quick_get _quick_put "

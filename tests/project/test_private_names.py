@@ -19,7 +19,7 @@ DOTTED_NAME = re.compile(r"[\w.:]+")
 #: These look private, but are documented, are our own, or are not names of Python.
 NOT_PRIVATE = {
     *("_asdict", "_current_frames", "_exit", "_fields", "_getframe", "_member_type_", "_name_", "_replace", "_value_"),
-    *("_ATTR", "_CONDOR_", "_METHOD", "_cells", "_make", "_proxy"),
+    *("_ATTR", "_CONDOR_", "_GLOBAL", "_METHOD", "_cells", "_make", "_proxy"),
 }
 #: The source only compares the names of attributes with these, and needs none of them to exist.
 FILTERS = {"_abc_", "_attrs_cached_hash", "_clear_cache", "_field", "_xp"}

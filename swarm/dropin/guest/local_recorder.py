@@ -175,7 +175,8 @@ class LocalRecorder(FileRecorder):
         self._budget.end_call()
         if self._has_moved:
             self._note_arguments(call)
-        self.reads.end_call(self._may_read_more)
+        if not (self.commands or self.databases or self._trees):  # the size of these inputs is unknown
+            self.reads.end_call(self.observations)
         if self._trees:
             self._examine_trees()
         if self._named:
@@ -338,14 +339,6 @@ class LocalRecorder(FileRecorder):
                     if is_user_path(path := os.path.abspath(text)):
                         self._named.setdefault(path, identify(os.fsencode(path), math.inf) if exists else None)
                         self.reads.allow(path)
-
-    def _may_read_more(self) -> bool:
-        """Return whether the sizes of known files do not limit a call's reads, as when it has kept one open."""
-        for descriptor in glob.glob("/proc/self/fd/*"):
-            with contextlib.suppress(OSError):  # the listing's own descriptor is closed
-                if self.observations.find_read(os.readlink(descriptor)) != ABSENT:
-                    return True
-        return bool(self.commands or self.databases or self._trees)
 
     def _examine_trees(self) -> None:
         """Count all members of each named directory or pattern, unless the call has written or chosen some."""

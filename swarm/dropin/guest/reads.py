@@ -6,6 +6,7 @@ import _imp
 import _socket
 import contextlib
 import functools
+import glob
 import math
 import os
 import posix  # the functions of os are wrapped
@@ -14,6 +15,8 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from swarm.dropin.forks import count_read_without_keepers
+from swarm.dropin.guest.observations import Observations
+from swarm.dropin.resuming.records import ABSENT
 from swarm.functions.wrappers import watch_method
 from swarm.process.platform import COUNTERS_BYTES
 
@@ -48,8 +51,9 @@ class Reads:
                 is_module = os.fsdecode(path).endswith((".py", ".pyc"))
                 self._limit_bytes += (status.st_size or math.inf) * (1 if is_module else _PASSES)
 
-    def end_call(self, may_read_more: Callable[[], bool]) -> None:
-        if count_read_without_keepers() > self._limit_bytes and not (self._uses_network or may_read_more()):
+    def end_call(self, observations: Observations) -> None:
+        is_over = count_read_without_keepers() > self._limit_bytes
+        if is_over and not (self._uses_network or _has_open_input(observations)):
             self.is_untraced = True
 
     def _load_extension(self, function: Callable[..., Any], *args: object) -> Any:
@@ -62,3 +66,12 @@ class Reads:
 
     def _note_network(self, *_args: object, **_options: object) -> None:
         self._uses_network = True  # the count includes what TLS receives
+
+
+def _has_open_input(observations: Observations) -> bool:
+    """Return whether the process has kept a known file open, so that a call may read it without opening it."""
+    for descriptor in glob.glob("/proc/self/fd/*"):
+        with contextlib.suppress(OSError):  # the listing's own descriptor is closed
+            if observations.find_read(os.readlink(descriptor)) != ABSENT:
+                return True
+    return False
