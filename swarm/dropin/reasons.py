@@ -362,7 +362,8 @@ FILE_IN_USE: Final = Obstacle(
 UNNAMED_FILE: Final = Obstacle(
     "unnamed",
     "it changes an existing file that its arguments do not name:\n  {}",
-    "Pass that path as an argument, or change the file in the program. Only logging may append to a shared file.",
+    "If several calls write to that file, return the data and write it in the program, or use logging. "
+    "Otherwise, pass the path as an argument.",
 )
 LOST_ACCESS: Final = Obstacle("files", "it replaces a file whose group or ACL cannot be kept:\n  {}")
 LINKED_FILE: Final = Obstacle("files", "it uses a file with several hard links, which are copies on workers:\n  {}")
