@@ -17,7 +17,10 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import attrs
+
 from swarm.code.conda import CondaEnvironment, find_environment, find_program_environment
+from swarm.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.code.installed import Provider
 from swarm.code.packing import Project, collect_project
 from swarm.code.usage import find_distribution
@@ -60,12 +63,19 @@ class Difference(NamedTuple):
         return self.kind is Kind.PATH and is_dotenv(Path(self.name))
 
 
-def compare_without_code(observations: Iterable[Observation]) -> list[Difference]:
+def remember_directories(job: str) -> None:
+    """Note where a job's relative paths lead, for a later reader of its results on this machine."""
+    write_cache_file(get_cache_file("jobs", job), [os.path.abspath(sys.path[0]), os.getcwd()])
+
+
+def compare_without_code(observations: Iterable[Observation], job: str) -> list[Difference]:
     """Return the differences of another pool's call. What was sent with it is unknown, so few kinds can be compared."""
     selected = [(kind, name) for kind, name in observations if kind in _KINDS_WITHOUT_CODE]
     if not selected:
         return []
     project = collect_project((), ())
+    if directories := read_cache_file(get_cache_file("jobs", job), list[str]):
+        project = attrs.evolve(project, roots=tuple(map(Path, directories)))
     return [difference for kind, name in selected for difference in find_differences(kind, name, project)]
 
 

@@ -156,7 +156,7 @@ class Collector:
         for view in client.tasks(job=job):
             call = _read_call(view)
             if call.function not in routes:
-                routes[call.function] = _find_route(call, self._swarm)
+                routes[call.function] = _find_route(call, view.job, self._swarm)
             key = (call.number, call.function, call.arguments)
             if key not in calls or calls[key][0] < view.id:  # a call that was repeated has several tasks
                 calls[key] = (view.id, routes[call.function])
@@ -196,7 +196,7 @@ class Collector:
             view = client.task(task)
             call = _read_call(view)
             if (result := client.result(view, raw=True)) is not None:
-                _find_route(call, self._swarm).deliver(result, future, self._swarm.stream)
+                _find_route(call, view.job, self._swarm).deliver(result, future, self._swarm.stream)
             elif self._is_abandoned(client, view.job) and client.task(task).status == view.status:
                 fail(future, SwarmError(_ABANDONED))
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
@@ -272,15 +272,17 @@ def _read_call(view: TaskView) -> Call:
     raise ConfigurationError(f"task {view.id} is not a function call", hint=f"to see it, run: swarm show {view.id}")
 
 
-def _find_route(call: Call, swarm: SharedSwarm) -> Route:
+def _find_route(call: Call, job: JobId, swarm: SharedSwarm) -> Route:
     """Return a call's route. Its function's annotations are known only if this process has imported it."""
     module_name, _, name = call.function.rpartition(".")
     main = sys.modules["__main__"]
     module = main if module_name == name_module(vars(main)) else sys.modules.get(module_name)
     function = getattr(module, "__dict__", {}).get(name)
-    route_class = swarm.route_class if call.code is None else SentRoute
+    route_class = swarm.route_class
+    fields: dict[str, Any] = {"accepts_gaps": swarm.accepts_gaps}
+    if call.code is not None:
+        route_class = SentRoute
+        fields["job"] = job
     if callable(function) and hasattr(function, "__qualname__"):
-        return route_class.for_function(
-            get_definition(function) or define_plain(function), accepts_gaps=swarm.accepts_gaps
-        )
-    return route_class(name=call.function, is_task=call.is_task, accepts_gaps=swarm.accepts_gaps)
+        return route_class.for_function(get_definition(function) or define_plain(function), **fields)
+    return route_class(name=call.function, is_task=call.is_task, **fields)

@@ -319,6 +319,10 @@ class Pool(Executor):
             )
         if (dispatcher := self._close()) is not None:
             dispatcher.detach()
+        if self.job is not None:
+            from swarm.code.differences import remember_directories  # other pools need none of its imports
+
+            remember_directories(self.job)
         return self.job
 
     def attach(self, job: JobId) -> list[CallFuture[Any]]:

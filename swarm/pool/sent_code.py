@@ -49,6 +49,8 @@ class SentRoute(Route):
     kind: str = CODE_KIND
     #: None for the calls of another pool.
     bundle: Bundle | None = None
+    #: The job of another pool's calls.
+    job: str = ""
 
     def refresh(self) -> Self:
         if self.bundle is None or self.code is None or self.code.bundle == self.bundle.ref:
@@ -79,7 +81,7 @@ class SentRoute(Route):
         if (error := super().find_gap_error(result)) or (report := read_environment(result)) is None:
             return error
         if self.bundle is None or self.code is None:
-            differences = compare_without_code(report.observations)
+            differences = compare_without_code(report.observations, self.job)
         else:
             differences = self.bundle.list_gaps(report, self.code.bundle)
         # A dotenv file matters only through its variables, which are compared one by one.

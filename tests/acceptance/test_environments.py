@@ -132,6 +132,22 @@ def test_a_missed_file_fails_every_call_until_it_is_sent_or_the_gap_is_accepted(
     assert run(lab, tmp_path, source, "accept", "attach") == ("[10, 10, 10]\n[10, 10, 10]", "")
 
 
+def test_a_detached_call_has_its_gap_in_any_directory(lab, tmp_path):
+    source = """
+        import os, swarm
+        def f(): return os.path.exists("rates.json")
+        if __name__ == "__main__":
+            pool = swarm.Pool()
+            pool.submit(f)
+            job = pool.detach()
+            os.chdir("other")
+            print(type(swarm.Pool().attach(job)[0].exception()).__name__)
+    """
+    write_files(tmp_path, {"rates.json": "12", "other/empty": "", "job.py": textwrap.dedent(source)})
+    done = lab.run_program(tmp_path / "job.py")
+    assert done.stdout == "GapError\n", done.stderr
+
+
 def test_harmless_lookups_are_no_gaps(lab, tmp_path):
     install(lab.index, tmp_path, "cachinglib", CACHING_LIBRARY)
     write_files(tmp_path, {"home/.labrc": "", "unrelated.txt": ""})

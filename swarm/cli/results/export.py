@@ -281,7 +281,7 @@ def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, r
 def _count_gap(builder: ReportBuilder, result: Result) -> None:
     from swarm.pool.sent_code import SentRoute  # only jobs of calls need the pools
 
-    if error := SentRoute(name="function", is_task=False).find_gap_error(result):
+    if error := SentRoute(name="function", is_task=False, job=builder.job.id).find_gap_error(result):
         cause = str(error).partition("function()")[2]
         builder.count(catalog.CALLS_WITH_GAPS, " ".join([f"{result.subject}, which", *cause.split()]))
 
