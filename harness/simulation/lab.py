@@ -26,7 +26,7 @@ from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.settings import LedgerSettings
 from swarm import __version__
 from swarm.content.cid import raw_cid
-from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
+from swarm.content.manifest import ContentRef, Look, Manifest, UrlOutcome, encode_manifest
 from swarm.model import JobId, Reason, TaskId
 from swarm.protocol.poll import Done, Failed, Grant
 from swarm.wire import MAX_SLOTS, Hello
@@ -94,10 +94,10 @@ class CallWorker(Worker):
         self.starts += 1
         return float(grant.task.spec.get("load_s", 0.0))
 
-    def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None) -> None:
+    def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None, look: Look | None = None) -> None:
         if reason is None and grant.fence in self._running:
             self._idle.append(grant.task.job)
-        super()._finish(grant, reason, retry_after_s)
+        super()._finish(grant, reason, retry_after_s, look)
 
     def _release_if_waiting(self, grant: Grant) -> None:
         if grant in self._queue:
@@ -120,7 +120,7 @@ class CallWorker(Worker):
             report = replace(report, retryable=self._retries_errors[report.task], ran_s=FAILURE_S)
         super()._report(report)
 
-    def _build_result(self, task: TaskId, fence: int, kind: str) -> Done:
+    def _build_result(self, task: TaskId, fence: int, kind: str, look: Look | None = None) -> Done:
         span = self.spans[task]
         record = ContentRef(raw_cid(CALL_RECORD), len(CALL_RECORD))
         outcome = UrlOutcome(url="", records=record, record_count=1, took_s=span.end - span.start)
