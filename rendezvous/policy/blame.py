@@ -149,6 +149,11 @@ class SiteEvidence:
     _cases: dict[int, dict[str, Case]] = attrs.field(factory=dict)
     _agreements: Counter[str] = attrs.field(factory=Counter)
 
+    @property
+    def has_other_layouts(self) -> bool:
+        """Whether the site has had a regular page or a second layout, to compare an unusual page with."""
+        return self.pages > 0 or len(self.layouts) > 1
+
     def add_look(self, worker: int, look: Look, *, fence: int, now: float) -> bool:
         """Record a page's look, and return whether the page is regular."""
         if not self.job.has_looks:

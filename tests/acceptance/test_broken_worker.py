@@ -178,6 +178,40 @@ def test_start_page_from_a_filter_is_fetched_again(scene: Scene, fault: str) -> 
     assert site.paths.count("/") == 2 or fault == "403"  # the worker requests it again to detect a ban
 
 
+@pytest.mark.slow
+def test_crawl_does_not_end_on_a_start_page_that_one_worker_has_seen(scene: Scene) -> None:
+    root = scene.root("--allow-private", "on", "--host-rate", "40")
+    for name in ("alice", "bob", "carol"):
+        scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+
+    def crawl(pages: dict[str, str], notice: str = "") -> tuple[list[str], int]:
+        """Return the titles and the number of requests for the start page. The first visitor gets the notice."""
+        visitors: list[str] = []
+
+        def serve(request: ReceivedRequest) -> bytes:
+            visitors.append(request.headers.get("from") or request.headers["user-agent"])
+            body = notice if notice and visitors[-1] == visitors[0] else f"<html>{pages[request.target]}</html>"
+            return reply(body.encode(), 200, HTML)
+
+        site = scene.closing.enter_context(open_site(dict.fromkeys(pages, serve)))
+        table = scene.directory / f"{site.port}.csv"
+        command = ["swarm", "crawl", site.url, "-e", "title=title::text", "-o", str(table)]
+        job = scene.start(f"job-{site.port}", command, env=env)
+        assert job.wait(TEST_TIMEOUT_S) == 0, job.tail()
+        return sorted(row["title"] for row in csv.DictReader(table.read_text().splitlines())), site.paths.count("/")
+
+    shop = {"/": "<title>Shop</title><a href=/jug>Jug</a>", "/jug": "<title>Jug</title><a href=/>Shop</a>"}
+    notice = "<title>Web Page Blocked</title><h1>Ask your administrator</h1>"
+
+    assert crawl(shop, notice)[0] == ["Jug", "Shop"]
+    assert crawl(shop, f"{notice}<a href=/terms>Terms</a>")[0] == ["Jug", "Shop"]
+    assert crawl({"/": "<title>Shop</title>"}, notice) == (["Shop"], 3)
+    assert crawl({"/": "<title>Shop</title>"}) == (["Shop"], 2)
+    assert crawl(shop) == (["Jug", "Shop"], 1)
+    assert root.api.count_credit() == 8
+
+
 def start_swarm(scene: Scene, *, rate: int = 20) -> Root:
     root = scene.root("--allow-private", "on", "--host-rate", str(rate))
     start_workers(scene, root)

@@ -35,6 +35,7 @@ from rendezvous.policy.quarantine import start_quarantine
 from rendezvous.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from swarm.content.manifest import Look, is_look_key
 from swarm.model import (
+    CRAWL_KIND,
     NETWORK_REASONS,
     PURPOSE_KINDS,
     Actor,
@@ -75,6 +76,11 @@ _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
 _OPEN_TASKS: Final = Sql("""
     SELECT (SELECT coalesce(sum(ready_count), 0) FROM lanes WHERE host = :host),
         (SELECT count(*) FROM tasks JOIN lanes ON lanes.n = tasks.lane WHERE status = 'active' AND lanes.host = :host)
+""")
+#: Selects a crawl whose other tasks, if any, have all failed.
+_HAS_ONE_PAGE: Final = Sql("""
+    SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
+        SELECT 1 FROM tasks WHERE tasks.job = crawls.job AND seq <> :seq AND status <> 'failed')
 """)
 
 
@@ -292,7 +298,7 @@ class _Review:
             return False
         if layouts[look.outcome].fence != self._row.fence or _read_spec(self._tx, self._row).get("depth"):
             return False
-        return len(layouts) > 1 or self._site.pages > 0
+        return self._site.has_other_layouts
 
     def _compare_page(self, item: DoneItem, layout: Layout, case: Case, *, is_refuted: bool) -> DoneItem | None:
         """Accept a page that agrees with an earlier fetch, or whose worker has the better record."""
@@ -345,15 +351,27 @@ class _Review:
             site.confirmed.add(case.outcome)
         if case.outcome in site.confirmed:
             is_doubtful = site.is_doubtful(case, now=self._tx.now)
+        elif self._is_dead_end(layout.look):
+            return self._hold(case, is_repeat=False) or self._move_page(case)
         elif site.may_doubt_page(case):
             is_repeat = site.is_repeat(case)
             if refusal := self._hold(case, is_repeat=is_repeat and not layout.is_varied):
                 return refusal
-            has_siblings = site.pages > 0 or len(site.layouts) > 1 or bool(site.held.keys() - {self._row.fence})
+            has_siblings = site.has_other_layouts or bool(site.held.keys() - {self._row.fence})
             is_doubtful = is_repeat or has_siblings or layout.look.is_redirect or layout.look.lacks_fields
         else:
             is_doubtful = False
         return self._move_page(case) if is_doubtful else self._accept_unverified(item, case)
+
+    def _is_dead_end(self, look: Look) -> bool:
+        """Return whether this is a crawl's start page, and it has no links or none that leads to a page."""
+        tx, row = self._tx, self._row
+        if self._site.has_other_layouts:
+            return False
+        if row.requirements.kind == CRAWL_KIND and not look.has_links and not _read_spec(tx, row).get("depth"):
+            return True
+        tx.write()
+        return bool(tx.db.rows(_HAS_ONE_PAGE, job=row.job, seq=row.seq))
 
     def _accept_unverified(self, item: DoneItem, case: Case) -> DoneItem:
         key = (self._worker, case.look_key)
