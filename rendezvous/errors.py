@@ -13,7 +13,9 @@ from swarm.errors import (
     StoreFull,
     SwarmError,
 )
+from swarm.formatting.sizes import format_bytes
 from swarm.model import Refusal, RefusalCode
+from swarm.storage.blocks import RESERVED_BYTES
 from swarm.storage.disk_full import is_out_of_space
 
 #: Default ``Retry-After`` when a dependency is down.
@@ -32,7 +34,8 @@ def refusal_of(exc: SwarmError) -> Refusal | None:
     if isinstance(exc, LedgerUnavailable) and is_out_of_space(exc):
         return Refusal(
             RefusalCode.LEDGER_UNAVAILABLE,
-            "the root's disk is full, so nothing was changed; free some space, or run: swarm cancel JOB; swarm rm JOB",
+            f"the root's disk is full, so nothing was changed; free {format_bytes(RESERVED_BYTES)} on it; "
+            "if a job takes that much, run: swarm cancel JOB; swarm rm JOB",
             RETRY_AFTER_OUTAGE_S,
         )
     if isinstance(exc, LedgerUnavailable):

@@ -275,7 +275,7 @@ def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSetting
     settings = _restrict_inspection(settings, directory)
     location = directory.ledger_location(settings.ledger)
     if disk := find_disk(location):
-        disk.make_room()
+        stack.enter_context(disk.use_reserve())
     directory = directory.save(url=settings.url, name=settings.name, p2p_port=_peer_port(settings, directory))
     directory = directory.save_urls(settings.url, local_url=settings.local_url)
     identity = charter_of(settings, directory, shared=is_shared(location))

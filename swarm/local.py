@@ -541,7 +541,8 @@ def _check_space(directory: Path, needed_bytes: int, *, cause: str | None = None
     if shutil.disk_usage(directory).free < needed_bytes:
         raise SwarmError(
             f"no space left on the disk for {directory}" + (f"; {cause}" if cause else ""),
-            hint="free up space, or delete jobs: swarm ls, swarm cancel JOB, swarm rm JOB\n"
+            hint=f"free up space until the disk has {format_bytes(needed_bytes)} available\n"
+            "if jobs take that much, delete them: swarm ls, swarm cancel JOB, swarm rm JOB\n"
             "then rerun this command to resume; finished tasks are kept\n"
             "to start again on another disk, set XDG_DATA_HOME",
         )

@@ -6,7 +6,7 @@ import os
 import shlex
 import shutil
 import sys
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -49,7 +49,11 @@ def backup(settings: RootSettings, directory: Path) -> None:
     The root can keep running. If DIRECTORY already contains a backup, it is updated incrementally. The backup does not
     include the root's command-line options, or files outside the data directory (--tls-key, --psk, --chain-key).
     """
-    with existing_ledger(settings) as (engine, ledger_name):
+    from rendezvous.ledger.db.engine import find_sqlite_file
+    from swarm.storage.sqlite_file import keep_readable
+
+    file = find_sqlite_file(find_data_directory(settings).ledger_location(settings.ledger))
+    with keep_readable(Path(file)) if file else nullcontext(), existing_ledger(settings) as (engine, ledger_name):
         _back_up(settings, engine, ledger_name, directory)
 
 

@@ -7,17 +7,21 @@ other programs cannot use up. On a full disk, it gives that file up to start, ca
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import shutil
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import structlog
 
 from rendezvous.ledger.db.engine import checkpoint, find_sqlite_file
+from swarm.errors import LedgerUnavailable
 from swarm.formatting.sizes import format_bytes
 from swarm.storage.blocks import Capacity, measure_usable_space
+from swarm.storage.disk_full import is_out_of_space
 
 log = structlog.get_logger()
 
@@ -47,22 +51,30 @@ class LedgerDisk:
         usable_bytes = min(max(0, measure_usable_space(self._file.parent)), sys.maxsize)
         return Capacity(size_bytes=shutil.disk_usage(self._file.parent).total, free_bytes=int(usable_bytes))
 
-    def describe_shortage(self) -> str:
+    def describe_shortage(self, wanted_bytes: float) -> str:
+        """Say how much must be freed before ``measure`` reports ``wanted_bytes``."""
         free = format_bytes(shutil.disk_usage(self._file.parent).free)
-        return f"the root's disk is nearly full ({free} free for {self._file.parent})"
+        missing = _format_missing(wanted_bytes - measure_usable_space(self._file.parent))
+        return f"the root's disk is nearly full ({free} free for {self._file.parent}, at least {missing} more needed)"
 
     def resize_reserve(self, unfinished_tasks: int) -> None:
         """Adapt the reserve to the ledger. It grows only if as much space remains, so it never fills the disk."""
         size_bytes = _measure_file(self._reserve)
-        ledger_bytes = _measure_file(self._file) + _measure_file(Path(f"{self._file}-wal"))
-        wanted_bytes = min(ledger_bytes, MAX_RESERVE_BYTES) + CANCEL_BYTES * unfinished_tasks
-        wanted_bytes = max(1, wanted_bytes // MIN_RESERVE_BYTES) * MIN_RESERVE_BYTES
+        wanted_bytes = self._compute_reserve(unfinished_tasks)
         if wanted_bytes < size_bytes:
             os.truncate(self._reserve, wanted_bytes)
         elif 0 < 2 * (wanted_bytes - size_bytes) <= self.measure().free_bytes:
+            self._grow_reserve(wanted_bytes)
+
+    def _compute_reserve(self, unfinished_tasks: int) -> int:
+        ledger_bytes = _measure_file(self._file) + _measure_file(Path(f"{self._file}-wal"))
+        wanted_bytes = min(ledger_bytes, MAX_RESERVE_BYTES) + CANCEL_BYTES * unfinished_tasks
+        return max(1, wanted_bytes // MIN_RESERVE_BYTES) * MIN_RESERVE_BYTES
+
+    def _grow_reserve(self, wanted_bytes: int) -> None:
+        for _ in range(_measure_file(self._reserve), wanted_bytes, MIN_RESERVE_BYTES):
             with open(os.open(self._reserve, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600), "wb") as file:
-                for _ in range((wanted_bytes - size_bytes) // MIN_RESERVE_BYTES):
-                    file.write(os.urandom(MIN_RESERVE_BYTES))  # a file system could compress zeros
+                file.write(os.urandom(MIN_RESERVE_BYTES))  # a file system could compress zeros
 
     def is_full(self) -> bool:
         with contextlib.suppress(OSError):
@@ -79,11 +91,36 @@ class LedgerDisk:
         if self._file.exists():
             checkpoint(str(self._file))
 
+    @contextlib.contextmanager
+    def use_reserve(self) -> Iterator[None]:
+        """Call ``make_room``, and afterwards put back as much of the reserve as fits.
+
+        Raises:
+            LedgerUnavailable: The disk is still too full for the code in the context.
+        """
+        size_bytes = _measure_file(self._reserve)
+        self.make_room()
+        try:
+            yield
+        except Exception as exc:
+            if not (is_out_of_space(exc) and self.is_full()):
+                raise
+            hint = f"free {_format_missing(2 * self._compute_reserve(0))} on that disk, then try again"
+            raise LedgerUnavailable(str(self._file), "the disk is full", hint=hint) from exc
+        finally:
+            with contextlib.suppress(OSError):
+                self._grow_reserve(size_bytes)
+
 
 def find_disk(location: str) -> LedgerDisk | None:
     """Return the disk of the ledger at a URL or path, or None if the ledger is not a file."""
     file = find_sqlite_file(location)
     return LedgerDisk(Path(file).absolute()) if file and file != ":memory:" else None
+
+
+def _format_missing(size_bytes: float) -> str:
+    """Round up to whole megabytes, so that freeing this amount is enough."""
+    return f"{math.ceil(max(1, size_bytes) / 1_000_000):,} MB"
 
 
 def _measure_file(path: Path) -> int:

@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -25,15 +27,16 @@ from rendezvous.ledger.db.errors import name_of
 from rendezvous.ledger.db.migrate import migration_state
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.collect import unneeded
-from swarm.errors import ConfigurationError, LedgerUnavailable
+from swarm.errors import ConfigurationError, LedgerUnavailable, StoreFull
 from swarm.model import Cid
 from swarm.protocol.identity import LOCK_FILE, lock_directory, write_private
 from swarm.storage.blocks import COPY_BLOCKS, INDEX_FILE, BlockStore
-from swarm.storage.index_file import IndexFile
+from swarm.storage.index_file import IndexFile, SqliteDatabase
 from swarm.storage.legacy_blocks import LegacyBlocks
 from swarm.storage.pack_index import PackIndex, batched
 from swarm.storage.pack_store import PackStore
 from swarm.storage.packs import PackDirectory
+from swarm.storage.sqlite_file import keep_readable
 
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.
 _INCOMPLETE: Final = b""
@@ -218,8 +221,9 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
         obsolete: list[Cid] = []
         legacy = stack.enter_context(closing(LegacyBlocks(source / "blocks")))
         if (source / "blocks" / "packs").exists():
+            stack.enter_context(keep_readable(source / "blocks" / INDEX_FILE))
             # Opening a BlockStore would upgrade the old layout, and a backup must not change its source.
-            packed = stack.enter_context(_open_read_only(source) if legacy.exists() else _open_blocks(source))
+            packed = stack.enter_context(_open_read_only(source) if legacy.exists() else _open_source(source))
             stores.append(packed)
             # List these first: the ledger snapshot may reference blocks that the root deletes during the copy.
             obsolete = [cid for batch in _batches([copy]) for cid in set(batch) - packed.sizes(batch).keys()]
@@ -238,6 +242,21 @@ def _copy(source: Path, target: Path, ledger: Engine, progress: Progress) -> tup
 
 def _open_blocks(data: Path) -> closing[BlockStore]:
     return closing(BlockStore(data / "blocks", max_bytes=None))
+
+
+def _open_source(data: Path) -> closing[BlockStore] | closing[PackStore]:
+    """Open the blocks to copy. On a full disk, the index is not repaired, provided that it lists every pack."""
+    try:
+        return _open_blocks(data)
+    except StoreFull:
+        file, packs = data.absolute() / "blocks" / INDEX_FILE, PackDirectory(data / "blocks", sync=False)
+        connect = partial(sqlite3.connect, f"{file.as_uri()}?mode=ro", uri=True, check_same_thread=False)
+        with ExitStack() as stack:
+            index = stack.enter_context(closing(PackIndex(SqliteDatabase(file, connect))))
+            if not all(index.has_pack(pack) for pack, _ in packs.scan()):
+                raise
+            stack.pop_all()
+        return closing(PackStore(packs, index, read_only=True))
 
 
 def _open_read_only(data: Path) -> closing[PackStore]:

@@ -13,7 +13,7 @@ import sqlite3
 import threading
 import time
 from collections.abc import AsyncIterator, Collection
-from contextlib import closing
+from contextlib import ExitStack, closing
 from typing import Final
 
 import structlog
@@ -66,18 +66,17 @@ def _refuse_collection() -> ConfigurationError:
 async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s: float) -> tuple[int, int]:
     """Delete unreferenced blocks, and return their count and total bytes. This is safe while the root runs."""
     location = directory.ledger_location(settings.ledger)
-    if disk := find_disk(location):
-        disk.make_room()
-    engine = open_reading_engine(location)
-    try:
+    with ExitStack() as stack:
+        if disk := find_disk(location):
+            stack.enter_context(disk.use_reserve())
+        engine = open_reading_engine(location)
+        stack.callback(engine.dispose)
         reader = LedgerReader(engine)
         is_blank = directory.has_ledger and migration_state(engine).present is None
         if is_blank or has_lost_ledger(directory, reader):
             raise _refuse_collection()
         async with open_configured_store(settings, directory, reader, is_root=False) as store:
             return await collect_from(store, reader, min_age_s=min_age_s)
-    finally:
-        engine.dispose()
 
 
 async def unneeded(cids: Collection[Cid], blocks: BlockStore, reader: LedgerReader) -> set[Cid]:

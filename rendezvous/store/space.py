@@ -121,10 +121,10 @@ class SpaceGuard:
             capacities.append(self._ledger.disk.measure())
         return min(filter(None, capacities), key=lambda capacity: capacity.free_bytes, default=None)
 
-    def _describe_shortage(self) -> str:
+    def _describe_shortage(self, wanted_bytes: float) -> str:
         disk = self._ledger.disk
         if disk is not None and (capacity := disk.measure()).free_bytes < compute_headroom(capacity):
-            return disk.describe_shortage()
+            return disk.describe_shortage(wanted_bytes)
         return "the root's store is nearly full"
 
     async def _check(self, capacity: Capacity) -> None:
@@ -139,7 +139,8 @@ class SpaceGuard:
             share = 1.0 if size_bytes == largest_bytes else RESERVE_SHARE
             min_free_bytes = min(size_bytes, share * headroom_bytes)
             if job not in pauses and capacity.free_bytes < min_free_bytes:
-                why = f"{self._describe_shortage()}, and this job takes {format_bytes(size_bytes)}"
+                shortage = self._describe_shortage(RESUME_FACTOR * min_free_bytes)
+                why = f"{shortage}, and this job takes {format_bytes(size_bytes)}"
                 await self._ledger.call(PauseForSpace(job=job, why=why))
             elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
                 await self._resume_if_fits(capacity, job, pauses[job])

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from swarm.errors import StoreFull
 from swarm.process.portable import OPEN_EXACTLY
+from swarm.storage.disk_full import is_out_of_space
 
 #: Without this pragma, a sync on macOS leaves the data in the drive's cache. Other systems ignore it.
 FULL_SYNC: Final = "fullfsync=ON"
@@ -60,6 +62,28 @@ def connect_if_read_only(path: Path) -> sqlite3.Connection | None:
         return None
     mode = "mode=ro" if path.with_name(f"{path.name}-wal").exists() else "immutable=1"
     return sqlite3.connect(f"{path.absolute().as_uri()}?{mode}", uri=True, check_same_thread=False)
+
+
+@contextmanager
+def keep_readable(path: Path) -> Iterator[None]:
+    """Let this process read a WAL database even if its disk is full.
+
+    The first process to open a database creates its ``-shm`` file. If that does not fit, a connection locks other
+    processes out and keeps the file's content in memory, where this process's other connections share it.
+    """
+    with ExitStack() as stack:
+        for options in ("mode=rw", "mode=rw&vfs=unix-excl"):
+            try:
+                connection = stack.enter_context(
+                    closing(connect_durably(f"{path.absolute().as_uri()}?{options}", uri=True))
+                )
+                connection.execute("PRAGMA user_version").fetchall()
+                break
+            except sqlite3.Error as exc:
+                stack.close()
+                if not is_out_of_space(exc):
+                    break  # the caller's own connection reports it
+        yield
 
 
 def open_file(

@@ -24,5 +24,6 @@ def test_root_recovers_from_a_full_disk(tmp_path, monkeypatch, kind, way):
     assert result.returncode == 0, result.stderr
     notice, recovery = result.stdout.splitlines()
     assert "disk" in notice
+    assert "MB more needed" in notice or kind == "local"  # a local swarm has the amount in its hint
     assert str(tmp_path) in notice
     assert recovery.startswith(f"{way} recovered")

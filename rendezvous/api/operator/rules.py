@@ -176,6 +176,11 @@ async def _resolve_worker(server: ApiServer, worker_id: str) -> WorkerRef | Refu
 async def _find_quarantined(server: ApiServer, worker_id: str, host: str) -> tuple[WorkerRef, list[str]] | Refusal:
     """Return a worker and its quarantines that ``host`` covers, even if it has been removed from the worker list."""
     address, _, instance = worker_id.partition(":")
+    if not address.startswith("0x"):
+        return Refusal(
+            RefusalCode.NOT_FOUND,
+            f"{worker_id[:120]} is not a worker's address; use the address that swarm-root policy lists",
+        )
     now = server.ledger.now()
     quarantines = await server.ledger.read(lambda reader: reader.quarantines(now=now, of=(address, None)))
     matches: dict[WorkerRef, list[str]] = {}

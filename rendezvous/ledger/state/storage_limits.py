@@ -102,12 +102,13 @@ def check_room(tx: Transaction, op: Submit) -> Refusal | None:
         return None
     size_bytes = sum(measure_task(encode_body(task)) for task in op.tasks)
     ((job_bytes,),) = tx.db.rows(_MEASURE_JOB_BY_ID, job=op.job)
-    if capacity.free_bytes - size_bytes >= size_bytes + job_bytes:
+    wanted_bytes = min(2 * size_bytes + job_bytes, compute_headroom(capacity))
+    if capacity.free_bytes >= wanted_bytes:
         return None
     return Refusal(
         RefusalCode.STORAGE_LIMIT_EXCEEDED,
-        f"{disk.describe_shortage()}, so it accepts no further tasks of this job; "
-        "delete finished jobs with swarm rm JOB, or give the root more space",
+        f"{disk.describe_shortage(wanted_bytes)}, so it accepts no further tasks of this job; "
+        "free that space; if finished jobs take that much, delete them with swarm rm JOB",
     )
 
 

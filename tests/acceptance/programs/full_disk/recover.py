@@ -5,6 +5,7 @@ Usage: recover.py DIRECTORY MEGABYTES permanent|local arguments|results|program.
 
 import contextlib
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -57,6 +58,10 @@ def fill_with_results(client, pool):
 
 def fill_from_outside():
     until(lambda: list(disk.rglob("*-reserve")), "the reserve")
+    fill_disk()
+
+
+def fill_disk():
     with contextlib.suppress(OSError), (disk / "other").open("ab", buffering=0) as file:
         while True:
             file.write(bytes(4096))
@@ -77,6 +82,20 @@ def run_job(way):
         with contextlib.suppress(Exception):
             pool.detach()
         return pool.job
+
+
+def check_stopped_root():
+    """Run the operator's commands on a full disk, first with the reserve and then without it."""
+    fill_from_outside()
+    command("gc", "--data", str(disk), program="swarm-root")
+    (disk / "ledger.sqlite-reserve").unlink()  # gc has put it back
+    fill_disk()
+    for arguments in (["gc"], ["run", "--bind", f"{root.host}:{root.port}", "--p2p", "off"]):
+        result = run("swarm-root", *arguments, "--data", str(disk), env=environment)
+        assert result.returncode == 3, result.stderr
+        assert re.search(r"the disk is full\s+free \d+ MB on that disk", result.stderr), result.stderr
+    output = command("backup", "--data", str(disk), f"{directory}/backup", program="swarm-root")
+    assert re.search(r"new blocks: [1-9]", output), output
 
 
 with Scene(Path(directory)) as scene:
@@ -107,3 +126,6 @@ with Scene(Path(directory)) as scene:
         (disk / "other").unlink()
     with connect() as client, swarm.Pool(client=client) as pool:
         assert pool.submit(fillers.measure, "coffee").result() == 6
+    if kind == "permanent":
+        root.process.stop()
+        check_stopped_root()

@@ -286,6 +286,8 @@ async def test_quarantine_requeues_leases_and_blocks_new_grants(tmp_path: Path) 
         assert [grant["task"]["id"] for grant in (await bob.poll(want=1))["grants"]] == [task]
         last = (await carol.get(f"/v1/tasks/{task}/events")).data["items"][-2]
         assert (last["move"], last["who"]) == ("quarantined", "operator")
+        by_name = await api.operator.post("/v1/admin/unquarantine", {"worker": "alice", "host": "h0.example"})
+        assert by_name.body["error"]["message"].startswith("alice is not a worker's address; use the address")
         lifted = await api.operator.post("/v1/admin/unquarantine", {"worker": alice.address, "host": "h0.example"})
         assert lifted.data == {"worker": f"{alice.address}:{alice.instance}", "host": "h0.example"}
         again = await api.operator.post("/v1/admin/unquarantine", {"worker": alice.address, "host": "h0.example"})
