@@ -101,7 +101,7 @@ async def test_page_retried_without_its_baseline_is_not_reported_as_new(tmp_path
         baseline, alice = await run_job(api), await api.worker("alice")
         job = await crawl(api.operator, since=baseline)
         (grant,) = (await alice.poll(want=1, hello=CRAWLER))["grants"]
-        await alice.poll(failed=[{"task": grant["task"]["id"], "fence": grant["fence"], "reason": "forbidden"}])
+        await alice.poll(failed=[{"task": grant["task"]["id"], "fence": grant["fence"], "reason": "robots"}])
         await wait_for(lambda: not api.server.ledger.reader.list_running_jobs())
         assert (await delete(api, baseline)).status == 200
         await api.operator.post(f"/v1/jobs/{job}/replay")
