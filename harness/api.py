@@ -35,8 +35,8 @@ from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import new_trusted_invite
 from swarm import __version__
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Role
 from swarm.protocol.signing import enrolment_digest, peer_id_from_seed, sign_enrolment
 from swarm.wire import Hello, NewTask, encode

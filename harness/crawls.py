@@ -7,10 +7,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from swarm.apps.crawler.jobs.crawls import submission_of
 from swarm.client import Client
-from swarm.crawler.jobs.crawls import submission_of
+from swarm.client.jobs.runner import list_job_options
 from swarm.errors import IncompleteRun
-from swarm.jobs.runner import list_job_options
 from swarm.wire import AcceptedBy, CrawlRules
 
 

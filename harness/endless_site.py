@@ -8,12 +8,12 @@ from collections.abc import Sequence
 from uuid_utils import uuid7
 
 from harness.ledger import facts, new_task
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
-from rendezvous.ledger.crawler.operations import KIND
+from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
+from rendezvous.apps.crawler.ledger.operations import KIND
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, ProcessPoll, Submit
-from swarm.content.cid import raw_cid
 from swarm.content.outlinks import Fingerprint
+from swarm.ipfs.cid import raw_cid
 from swarm.wire import CrawlRules
 
 #: The links that all pages share, and the links to other known pages.

@@ -21,18 +21,27 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from swarm.dropin.hosts.client import LISTENER
-from swarm.process.fast_import import KECCAK_BACKEND, import_lean
-from swarm.process.platform import exit_with_parent
+from swarm.apps.programs.hosts.client import LISTENER
+from swarm.system.process.fast_import import KECCAK_BACKEND, import_lean
+from swarm.system.process.platform import exit_with_parent
 
 _BROKER_MODULES: Final = (
-    *("swarm.cli.swarm", "swarm.cli.jobs.python_options", "swarm.dropin.launcher.launch", "swarm.dropin.options"),
-    *("swarm.dropin.files.rules", "swarm.dropin.resuming.journal", "swarm.dropin.launcher.runtime"),
-    *("swarm.dropin.launcher.broker", "swarm.cli.commands", "swarm.api.inputs", "httpx", "httpcore"),
+    *(
+        "swarm.cli.swarm",
+        "swarm.cli.jobs.python_options",
+        "swarm.apps.programs.launcher.launch",
+        "swarm.apps.programs.options",
+    ),
+    *(
+        "swarm.apps.programs.files.rules",
+        "swarm.apps.programs.resuming.journal",
+        "swarm.apps.programs.launcher.runtime",
+    ),
+    *("swarm.apps.programs.launcher.broker", "swarm.cli.commands", "swarm.client.inputs", "httpx", "httpcore"),
 )
 _HUB_MODULES: Final = (
-    *("swarm.dropin.hosts.start", "rendezvous.private", "rendezvous.private_root"),
-    *("rendezvous.ledger.db.tables", "swarm.dropin.hosts.setup", "anyio._backends._asyncio", KECCAK_BACKEND),
+    *("swarm.apps.programs.hosts.start", "rendezvous.apps.programs.private", "rendezvous.apps.programs.private_root"),
+    *("rendezvous.ledger.db.tables", "swarm.apps.programs.hosts.setup", "anyio._backends._asyncio", KECCAK_BACKEND),
 )
 _MESSAGE_BYTES: Final = 1024**2
 _MAX_DESCRIPTOR: Final = 1024
@@ -122,7 +131,7 @@ def _launch(descriptors: Sequence[int], command: list[str], directory: str, vari
 
 def _fork_hub(spawn: Any, path: str, argv: Sequence[str], variables: Mapping[str, str], **options: Any) -> int:
     """Replace the ``posix_spawn`` of ``Hub.start``."""
-    start = sys.modules.get("swarm.dropin.hosts.start")
+    start = sys.modules.get("swarm.apps.programs.hosts.start")
     if start is None or not any(word.endswith("run_hub()") for word in argv):
         return spawn(path, argv, variables, **options)
     if pid := os.fork():

@@ -1,7 +1,7 @@
 """A fork server for parser processes, whose imports take longer than most tests that parse a page.
 
 Each parser is still a new process with the usual limits, but it is not a child of its user. Programs in new
-interpreters, and the tests in ``tests/swarm/crawler/parsing``, start their parsers as usual.
+interpreters, and the tests in ``tests/swarm/apps/crawler/parsing``, start their parsers as usual.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from harness.pidfd import pidfd_open, pidfd_send_signal
 from harness.tied import make_run_directory, tied
-from swarm.process.fast_import import import_lean
+from swarm.system.process.fast_import import import_lean
 
 #: The variable with the path of the server's socket.
 SERVER_VARIABLE: Final = "TEST_PARSER_SERVER"
@@ -63,7 +63,7 @@ def _start_parser(command: Sequence[str], **options: Any) -> _Fork | subprocess.
 
 def fork_parsers() -> None:
     """Make this process and its forks use the server while ``SERVER_VARIABLE`` is set."""
-    from swarm.crawler.parsing import parser_client  # the server must stay as small as a parser
+    from swarm.apps.crawler.parsing import parser_client  # the server must stay as small as a parser
 
     vars(parser_client)["Popen"] = _start_parser
 
@@ -71,7 +71,7 @@ def fork_parsers() -> None:
 @contextlib.contextmanager
 def running_parser_server() -> Iterator[str]:
     """Start the server, and yield the path of its socket."""
-    from swarm.crawler.parsing.parser_client import _build_environment
+    from swarm.apps.crawler.parsing.parser_client import _build_environment
 
     directory = make_run_directory("parsers")
     address = str(directory / "socket")
@@ -112,9 +112,9 @@ def _serve(listener: socket.socket) -> None:
 
 def main() -> None:
     """Run the server or, in a fork, a parser."""
-    from swarm.crawler.parsing import parser_process
+    from swarm.apps.crawler.parsing import parser_process
 
-    import_lean(*(f"swarm.crawler.extract.{name}" for name in _MODULES))
+    import_lean(*(f"swarm.apps.crawler.extract.{name}" for name in _MODULES))
     gc.freeze()
     with socket.socket(fileno=os.dup(0)) as listener:
         _serve(listener)

@@ -33,10 +33,10 @@ from rendezvous.ledger.models.ops import (
     Sweep,
 )
 from rendezvous.ledger.models.rows import decode_requirements
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.rate_limit import FOREVER
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.rate_limit import FOREVER
 from swarm.model import TaskId
 from swarm.wire import Requires, TaskView
 

@@ -9,7 +9,7 @@ from anyio.from_thread import start_blocking_portal
 
 from harness.scene import until
 from harness.sites import reply
-from swarm.mcp.paging import MAX_PART_BYTES
+from swarm.apps.crawler.mcp.paging import MAX_PART_BYTES
 
 TITLE = {"title": "h1::text"}
 

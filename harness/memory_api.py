@@ -14,9 +14,9 @@ from typing import Any
 import attrs
 import trio
 
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.errors import ApiUnreachable, IpfsUnreachable
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Cid, RefusalCode, Status, is_retryable
 from swarm.protocol.poll import (
     CancelPush,

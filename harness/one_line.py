@@ -17,7 +17,7 @@ from uv import find_uv_bin
 
 from harness.scene import PROJECT
 from harness.tied import make_run_directory
-from swarm.dropin.hosts.downloads import ensure_wheel, name_file
+from swarm.apps.programs.hosts.downloads import ensure_wheel, name_file
 from swarm.installer.install import SOURCE_PACKAGES
 
 #: The user "nobody".

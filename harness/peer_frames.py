@@ -11,7 +11,7 @@ from libp2p.kad_dht.pb.kademlia_pb2 import Message as KadMessage
 from libp2p.pubsub.pb import rpc_pb2
 
 from harness.peers import TOPIC
-from swarm.content.cid import cid_bytes, raw_cid
+from swarm.ipfs.cid import cid_bytes, raw_cid
 from swarm.peer.block_server import PROTOCOLS
 from swarm.peer.patches.dht import KAD_PROTOCOL
 from swarm.peer.patches.pubsub import MESH_PROTOCOL

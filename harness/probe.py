@@ -7,7 +7,7 @@ import signal
 import sys
 import time
 
-COUNTS = "swarm.dropin.counts"
+COUNTS = "swarm.apps.programs.counts"
 DIRECTORY = os.path.dirname(__file__)
 POLL_S = 0.02
 COMMAND = " ".join(sys.orig_argv)

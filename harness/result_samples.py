@@ -31,8 +31,8 @@ import pytz
 from dateutil import tz
 from scipy import sparse
 
+from swarm.apps.programs.encoding.results import pack_result, unpack_result
 from swarm.content.serialization.codec import Codec, Encoding
-from swarm.dropin.encoding.results import pack_result, unpack_result
 from swarm.errors import MalformedInput
 
 SPARE_BYTES = 300 * 10**6

@@ -26,7 +26,7 @@ from harness.network.netns import Namespace
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import MAIN, Process, run
 from harness.tied import tied
-from rendezvous.policy.recovery import RecoveryWaits
+from rendezvous.ledger.policy.recovery import RecoveryWaits
 
 T = TypeVar("T")
 

@@ -37,20 +37,20 @@ from rendezvous.commands.base import (
 )
 from rendezvous.commands.help import OPTION_SECTIONS, Sections
 from rendezvous.commands.location import add_location, add_location_to_log, name_location
-from rendezvous.policy.recovery import RecoveryWaits
+from rendezvous.ledger.policy.recovery import RecoveryWaits
 from rendezvous.settings import RootSettings
 from swarm import __version__
-from swarm.api.address import add_key_id, split_key_id
+from swarm.client.address import add_key_id, split_key_id
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError, UnreachableError
-from swarm.formatting.counts import number_of
 from swarm.model import Role
-from swarm.net.plain_http import to_https
-from swarm.process.command_line import EXIT_USAGE, Command, warn_about_comments
-from swarm.process.command_line import run as run_program
-from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
-from swarm.process.outlets import guard_output
-from swarm.process.settings import bytes_size
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.plain_http import to_https
+from swarm.system.net.urls import is_this_machine
+from swarm.system.process.command_line import EXIT_USAGE, Command, warn_about_comments
+from swarm.system.process.command_line import run as run_program
+from swarm.system.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
+from swarm.system.process.outlets import guard_output
+from swarm.system.process.settings import bytes_size
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
     from rendezvous.commands.display import RootDisplay
@@ -182,8 +182,8 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     import_aiohttp()
     import_lean("structlog", KECCAK_BACKEND, "rendezvous.root")
     from rendezvous.commands.display import RootDisplay
-    from swarm.process.logs import configure, configure_screen
-    from swarm.process.screen import open_screen
+    from swarm.system.process.logs import configure, configure_screen
+    from swarm.system.process.screen import open_screen
 
     warn_about_comments(RootSettings, ENV_PREFIX)
     if share:
@@ -238,8 +238,8 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     from rendezvous.api.wheel import load_wheel
     from rendezvous.commands.last_start import save_options
     from rendezvous.root import serve
-    from swarm.process.sd_notify import notify_ready
     from swarm.protocol.identity import write_private
+    from swarm.system.process.sd_notify import notify_ready
 
     stop = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -335,7 +335,7 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     """Log the local user in unless a profile already exists. Return a message to print, if any."""
     import msgspec
 
-    from swarm.api.profile import profile_path
+    from swarm.client.profile import profile_path
 
     path = profile_path(environment)
     key = Path(info.operator_key_file).read_text().strip()
@@ -459,7 +459,7 @@ def add_key(settings: RootSettings, role: str, name: str, allowance: str | None,
     """
     from rendezvous.api.http.auth import digest_of, new_key
     from rendezvous.api.tls import find_certificate_key
-    from rendezvous.ledger.code_senders import AllowCode
+    from rendezvous.apps.functions.ledger.code_senders import AllowCode
     from rendezvous.ledger.models.admin_ops import PutKey, SetAllowance
     from rendezvous.ledger.models.ops import Op
     from rendezvous.wiring import OPERATOR
@@ -555,7 +555,7 @@ def change_storage_limit(settings: RootSettings, name: str, size: str | None) ->
     deletes jobs. Tasks that were already submitted still run. There is no limit by default.
     """
     from rendezvous.ledger.state.storage_limits import SetStorageLimit
-    from swarm.formatting.sizes import format_bytes
+    from swarm.system.text.sizes import format_bytes
 
     find_data_directory(settings)
     if size is not None:
@@ -656,7 +656,7 @@ def revoke_keys(settings: RootSettings, name: str, why: str) -> None:
 def collect_blocks(settings: RootSettings, min_age: str) -> None:
     """Delete stored blocks that no result or input references."""
     from rendezvous.store.collect import collect
-    from swarm.process.logs import configure_fallback
+    from swarm.system.process.logs import configure_fallback
 
     configure_fallback("info")
     min_age_s = duration_of(min_age, "--min-age")

@@ -13,10 +13,10 @@ from swarm.errors import (
     StoreFull,
     SwarmError,
 )
-from swarm.formatting.sizes import format_bytes
+from swarm.ipfs.blocks import RESERVED_BYTES
 from swarm.model import Refusal, RefusalCode
-from swarm.storage.blocks import RESERVED_BYTES
-from swarm.storage.disk_full import is_out_of_space
+from swarm.system.files.disk_full import is_out_of_space
+from swarm.system.text.sizes import format_bytes
 
 #: Default ``Retry-After`` when a dependency is down.
 RETRY_AFTER_OUTAGE_S: Final = 2.0

@@ -6,8 +6,8 @@ import ssl
 import threading
 from typing import TYPE_CHECKING, Any
 
-from swarm.net.certificates import trust_certificates
-from swarm.process.fast_import import import_lean
+from swarm.system.net.certificates import trust_certificates
+from swarm.system.process.fast_import import import_lean
 
 if TYPE_CHECKING:
     import aiohttp

@@ -24,7 +24,6 @@ import msgspec
 import structlog
 from aiohttp import web
 
-from rendezvous.address_watch import AddressWatch
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.descriptors import WANTED_DESCRIPTORS
@@ -38,6 +37,7 @@ from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.tls import create_tls_context
+from rendezvous.apps.crawler.deliveries import Deliverer
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
@@ -45,15 +45,15 @@ from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.new_start import MarkNewStart
+from rendezvous.ledger.policy.rate_limit import HOST_BURST
 from rendezvous.ledger.sampler import sample_progress
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.shared_rate_limit import open_shared_rate_limiter
-from rendezvous.policy.rate_limit import HOST_BURST
-from rendezvous.recovery.failover import notify_former_root, publish_root_record
-from rendezvous.recovery.new_start import watch_new_start
-from rendezvous.recovery.watch import follow_recoveries
-from rendezvous.schedules.deliveries import Deliverer
-from rendezvous.schedules.runner import Scheduler
+from rendezvous.operations.address_watch import AddressWatch
+from rendezvous.operations.recovery.failover import notify_former_root, publish_root_record
+from rendezvous.operations.recovery.new_start import watch_new_start
+from rendezvous.operations.recovery.watch import follow_recoveries
+from rendezvous.operations.schedules.runner import Scheduler
 from rendezvous.settings import RootSettings
 from rendezvous.store.collect import collect_from, has_lost_ledger
 from rendezvous.store.configured import open_configured_store
@@ -79,11 +79,11 @@ from rendezvous.wiring import (
     save_workers_periodically,
 )
 from swarm import __version__
+from swarm.apps.crawler.web.agent import user_agent
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.net.bind import is_loopback_only
-from swarm.process.descriptors import raise_descriptor_limit
-from swarm.process.extras import explain_missing_libp2p
-from swarm.web.agent import user_agent
+from swarm.system.net.bind import is_loopback_only
+from swarm.system.process.descriptors import raise_descriptor_limit
+from swarm.system.process.extras import explain_missing_libp2p
 from swarm.wire import PeerSettings
 from swarm.wire.components import Components
 
@@ -91,7 +91,7 @@ if TYPE_CHECKING:  # a root imports only the features that it uses
     from rendezvous.chain.keys import LocalSigner
     from rendezvous.chain.reconcile import ChainSettings, Reconciler
     from rendezvous.chain.view import OutboxRules
-    from rendezvous.intake import Intake
+    from rendezvous.operations.intake import Intake
     from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import PeerThread
     from swarm.peer.config import Advertised
@@ -195,7 +195,7 @@ async def serve(
             await addresses.check()
             ready(await _ready_info(root))
             if settings.local:
-                from rendezvous.local import ProgramServer
+                from rendezvous.operations.local import ProgramServer
 
                 await ProgramServer(root.server, settings).start()
             log.info("root_started", door=settings.url, admission=root.charter.admission, p2p=settings.p2p)
@@ -379,7 +379,7 @@ async def _open_api_server(
 async def _open_intakes(stack: contextlib.AsyncExitStack, start: _StartUp, server: ApiServer) -> Sequence[Intake]:
     if not start.settings.intake:
         return ()
-    from rendezvous.intake import open_intakes
+    from rendezvous.operations.intake import open_intakes
 
     return await stack.enter_async_context(
         open_intakes(

@@ -12,17 +12,17 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from rendezvous.policy.alarms import AlarmRules
-from rendezvous.policy.budget import NEWCOMER_BUDGET
-from rendezvous.policy.hours import parse_hours
-from rendezvous.policy.order import TIER_SHARES
-from rendezvous.policy.outputs import AllowedOutput, parse_allowed_output
-from rendezvous.policy.recovery import RecoveryWaits
+from rendezvous.ledger.policy.alarms import AlarmRules
+from rendezvous.ledger.policy.budget import NEWCOMER_BUDGET
+from rendezvous.ledger.policy.hours import parse_hours
+from rendezvous.ledger.policy.order import TIER_SHARES
+from rendezvous.ledger.policy.outputs import AllowedOutput, parse_allowed_output
+from rendezvous.ledger.policy.recovery import RecoveryWaits
 from swarm.errors import ConfigurationError
-from swarm.formatting.hours import Hours
-from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bind
-from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, allows_plain_http, secure_url, to_https
-from swarm.process.settings import (
+from swarm.system.net.bind import ALL_IPV4, ALL_IPV6, Bind, find_lan_address, parse_bind
+from swarm.system.net.plain_http import PLAIN_HTTP_VARIABLE, allows_plain_http, secure_url, to_https
+from swarm.system.net.urls import canonical, is_this_machine
+from swarm.system.process.settings import (
     amount_wei,
     choice,
     count,
@@ -34,7 +34,7 @@ from swarm.process.settings import (
     switch,
     text,
 )
-from swarm.urls.canonical import canonical, is_this_machine
+from swarm.system.text.hours import Hours
 
 if TYPE_CHECKING:
     from rendezvous.directory import ContractFile

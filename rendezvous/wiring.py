@@ -22,7 +22,6 @@ from rendezvous.alerts.watch import CLUSTER_WIDE_ALERTS, LEDGER_UNAVAILABLE, STO
 from rendezvous.alerts.webhook import Webhook, read_secret
 from rendezvous.api.bootstrap import RootIdentity, SettingsPublisher
 from rendezvous.api.dispatch.acceptance import DigestSigner, acceptor
-from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.dispatch.notify import Notifier
@@ -31,12 +30,10 @@ from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.waker import Assigner, Waker
 from rendezvous.api.families.base import Services
-from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.faults import update_fault_alerts
 from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_key
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
-from rendezvous.api.key_directory import KeyDirectory
 from rendezvous.api.metrics import Metrics
 from rendezvous.api.operator.trust import update_trust_alerts
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
@@ -45,6 +42,12 @@ from rendezvous.api.resources import ApiServer, get_no_price
 from rendezvous.api.sockets import add_public_address
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.api.versions import update_refusal_alert
+from rendezvous.apps.crawler.api.crawl_delay import CrawlDelays
+from rendezvous.apps.crawler.api.key_directory import KeyDirectory
+from rendezvous.apps.crawler.robots import MAX_WAIT_S
+from rendezvous.apps.crawler.robots.outages import Outages
+from rendezvous.apps.crawler.robots.store import RobotsStore
+from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
@@ -52,30 +55,27 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
+from rendezvous.ledger.policy.alarms import AlarmRules
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_capabilities
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
-from rendezvous.policy.alarms import AlarmRules
-from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_capabilities
-from rendezvous.robots import MAX_WAIT_S
-from rendezvous.robots.outages import Outages
-from rendezvous.robots.store import RobotsStore
 from rendezvous.settings import RootSettings
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import Inline, RootStore
+from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.errors import SwarmError
 from swarm.model import CRAWL_KIND, Role
-from swarm.process.lazy import lazy_instance
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
-from swarm.urls.canonical import origin_of
-from swarm.web.agent import trusted_cas, user_agent
+from swarm.system.net.urls import origin_of
+from swarm.system.process.lazy import lazy_instance
 from swarm.wire import EthereumSettings, PeerSettings, Requires
 from swarm.wire.components import Components
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
+    from rendezvous.apps.crawler.robots.cache import RobotsCache
     from rendezvous.chain.reconcile import Reconciler
     from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import PeerThread
-    from rendezvous.robots.cache import RobotsCache
 
 log = structlog.get_logger()
 
@@ -175,7 +175,7 @@ async def build_server(
     fleet.set_trusted(await ledger.read(lambda reader: reader.trusted_addresses()))
     fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - EVICT_AFTER_S)))
     robots = lazy_instance(
-        "rendezvous.robots.cache:RobotsCache",
+        "rendezvous.apps.crawler.robots.cache:RobotsCache",
         agent=user_agent(settings.contact, role="root"),
         tls=trusted_cas(settings.site_ca_file),
         allow_private=settings.allow_private,
@@ -203,7 +203,7 @@ async def build_server(
         },
     )
     rules_of = partial(_get_cached_rules, robots)
-    baselines = lazy_instance("rendezvous.crawler.quality.baselines:Baselines", ledger, store)
+    baselines = lazy_instance("rendezvous.apps.crawler.quality.baselines:Baselines", ledger, store)
     inputs = InputStore(ledger, store, charter.seed)
     if settings.mode == "assign":
         waker: Waker = Assigner(
@@ -273,12 +273,12 @@ async def build_server(
         alerts=alerts,
         watch=monitor,
         fields=lazy_instance(
-            "rendezvous.crawler.quality.field_guard:FieldGuard",
+            "rendezvous.apps.crawler.quality.field_guard:FieldGuard",
             ledger,
             store,
             alerts,
             lazy_instance(
-                "rendezvous.crawler.quality.recheck:Rechecks",
+                "rendezvous.apps.crawler.quality.recheck:Rechecks",
                 ledger,
                 lambda: charter.ethereum is None and CRAWL_KIND in fleet.kinds(),
             ),
@@ -286,7 +286,7 @@ async def build_server(
         tiers=frozenset(settings.tier_shares),
         key_directory=None if charter.signer is None else KeyDirectory(charter.signer, ledger),
         previews=lazy_instance(
-            "rendezvous.crawler.preview:Previews",
+            "rendezvous.apps.crawler.preview:Previews",
             allow_private=settings.allow_private,
             allow_unresolved=settings.allow_unresolved,
             contact=settings.contact,
@@ -313,7 +313,7 @@ async def _create_vouchers(
     if signer is None or ethereum is None:
         return None
     from rendezvous.api.dispatch.vouchers import Vouchers
-    from rendezvous.money.reader import MoneyReader, read_money
+    from rendezvous.ledger.money.reader import MoneyReader, read_money
 
     payees = [channel.payee for channel in await read_money(ledger, MoneyReader.all_channels, signer.address)]
     was_restored = ledger.era > 0

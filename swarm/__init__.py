@@ -13,25 +13,25 @@ __version__ = "0.8.0"
 _VARIABLES = dict(os.environ)
 
 if TYPE_CHECKING:
+    from swarm.apps.crawler.crawling import acrawl, crawl
+    from swarm.apps.functions.definitions import task
+    from swarm.apps.functions.pool.executor import Pool
+    from swarm.apps.functions.pool.futures import CallFuture
+    from swarm.apps.programs.executor import ProcessPoolExecutor
     from swarm.content.serialization.files import File
-    from swarm.crawling import acrawl, crawl
-    from swarm.dropin.executor import ProcessPoolExecutor
     from swarm.errors import TaskError
-    from swarm.functions.definitions import task
-    from swarm.pool.executor import Pool
-    from swarm.pool.futures import CallFuture
 
 __all__ = ["CallFuture", "File", "Pool", "ProcessPoolExecutor", "TaskError", "__version__", "acrawl", "crawl", "task"]
 
 _MODULES = {
-    "CallFuture": "swarm.pool.futures",
+    "CallFuture": "swarm.apps.functions.pool.futures",
     "File": "swarm.content.serialization.files",
-    "Pool": "swarm.pool.executor",
-    "ProcessPoolExecutor": "swarm.dropin.executor",
+    "Pool": "swarm.apps.functions.pool.executor",
+    "ProcessPoolExecutor": "swarm.apps.programs.executor",
     "TaskError": "swarm.errors",
-    "acrawl": "swarm.crawling",
-    "crawl": "swarm.crawling",
-    "task": "swarm.functions.definitions",
+    "acrawl": "swarm.apps.crawler.crawling",
+    "crawl": "swarm.apps.crawler.crawling",
+    "task": "swarm.apps.functions.definitions",
 }
 
 

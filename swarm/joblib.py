@@ -11,6 +11,6 @@ Example:
 
 from joblib import register_parallel_backend
 
-from swarm.dropin.joblib_backend import SwarmBackend
+from swarm.apps.programs.joblib_backend import SwarmBackend
 
 register_parallel_backend("swarm", SwarmBackend)

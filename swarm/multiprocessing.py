@@ -3,7 +3,7 @@
 import multiprocessing
 from typing import Any
 
-from swarm.dropin.process_pool import Pool
+from swarm.apps.programs.process_pool import Pool
 
 __all__ = ["Pool"]
 

@@ -24,8 +24,8 @@ from hypothesis.internal.conjecture import providers
 from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
 from harness.services.postgres import Postgres, postgres_cluster
 from harness.unsynced import skip_ledger_syncs
-from swarm.privacy import known
-from swarm.process.retention import delete_tree
+from swarm.apps.functions.privacy import known
+from swarm.system.process.retention import delete_tree
 
 # Fixed examples and no deadlines make runs reproducible. ``--hypothesis-profile=search`` tries more, and new ones.
 settings.register_profile("search", deadline=None, suppress_health_check=[HealthCheck.too_slow])

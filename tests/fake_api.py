@@ -18,10 +18,10 @@ import httpx
 import msgspec
 from msgspec.structs import replace
 
-from swarm.content.car import encode_car
-from swarm.content.cid import build
+from swarm.apps.crawler.reports.status import report_status
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
-from swarm.crawler.reports.status import report_status
+from swarm.ipfs.car import encode_car
+from swarm.ipfs.cid import build
 from swarm.protocol.archives import NO_TASKS, ArchivePage, describe_task, extend_digest, sign_summary, summarize_job
 from swarm.wire import FieldsView, JobProgress, JobView, TaskView, encode
 from swarm.wire.jobs import SiteWait

@@ -7,9 +7,9 @@ from contextlib import closing
 from pathlib import Path
 from random import Random
 
-from swarm.content.cid import raw_cid
-from swarm.storage.legacy_blocks import SMALL_FILE
-from swarm.storage.packs import decode_records
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.legacy_blocks import SMALL_FILE
+from swarm.ipfs.packs import decode_records
 
 SMALL_SCHEMA = """
 PRAGMA page_size=16384; PRAGMA auto_vacuum=INCREMENTAL; PRAGMA journal_mode=WAL; PRAGMA user_version=1;

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from harness.chain.failures import Killed
+from rendezvous.ledger.money.ops import Filled, Finalized, Reorged, Replaced, SenderHeld, Signed, WriteJournal
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import Filled, Finalized, Reorged, Replaced, SenderHeld, Signed, WriteJournal
 
 if TYPE_CHECKING:
     from harness.chain.simulation import Simulation

@@ -8,7 +8,7 @@ import random
 from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, signer_of
 from harness.ledger import World
 from rendezvous.chain.keys import LocalSigner
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_digest

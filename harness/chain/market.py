@@ -11,14 +11,14 @@ from harness.chain.fake_chain import TIP, address_of
 from rendezvous.chain.escrow import decode_event
 from rendezvous.chain.gas_limits import DEFAULT_DAILY_WEI, DEFAULT_TRANSACTION_WEI
 from rendezvous.chain.view import ChainAlertCode
-from rendezvous.money.gas import DAY_S
-from rendezvous.money.ops import TxState
+from rendezvous.ledger.money.gas import DAY_S
+from rendezvous.ledger.money.ops import TxState
 from swarm.errors import RpcError
 
 if TYPE_CHECKING:
     from harness.chain.simulation import Simulation
     from rendezvous.chain.outbox import Round
-    from rendezvous.money.ops import Attempt
+    from rendezvous.ledger.money.ops import Attempt
 
 ROOT = address_of("root")
 GWEI = 10**9

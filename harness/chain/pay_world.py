@@ -22,13 +22,13 @@ from rendezvous.chain.rpc import Rpc
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, OutboxRules
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
+from rendezvous.ledger.money.ops import ClaimSender, Intent, IntentState, Sender
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import ClaimSender, Intent, IntentState, Sender
-from rendezvous.money.reader import MoneyReader
-from swarm.content.cid import raw_cid
 from swarm.eth import calldata
 from swarm.eth.vouchers import Channel, chain_task_id
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Status, TaskId
 from swarm.wire import TaskView
 

@@ -11,8 +11,8 @@ from rendezvous.chain.outbox import Outbox
 from rendezvous.chain.planner import Draft
 from rendezvous.chain.replacement import Rejection
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.money import journal
-from rendezvous.money.ops import Signed, Transaction, TxState
+from rendezvous.ledger.money import journal
+from rendezvous.ledger.money.ops import Signed, Transaction, TxState
 
 
 class Bug(StrEnum):

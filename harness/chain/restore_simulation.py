@@ -27,26 +27,26 @@ from harness.chain.restore_workers import Fetch, Worker
 from harness.chain.simulation import ETHER, MAX_RECOVERY_STEPS, REWARDS, ROOT, Simulation
 from harness.ledger import check_consistency, new_task
 from rendezvous.api.dispatch.vouchers import Vouchers
+from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.chain.outbox import SenderLost
 from rendezvous.chain.recovery import EventImporter, NonceChecker
 from rendezvous.commands.channel import payout_of
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
 from rendezvous.ledger.db.migrate import copy_sqlite
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import DoneItem, Follow, Granted, LeaseRef, SaveWorkerStatus, SeenWorker, Submit
+from rendezvous.ledger.money.ops import AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.recovery.report import KEY_SHARED, ReleaseUnknown, Report, ResumePaidWork
+from rendezvous.ledger.money.tally import Tally
+from rendezvous.ledger.money.totals import read_costs, read_totals
 from rendezvous.ledger.recovery import AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.rollback import CheckMark, CheckVoucher
 from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.tasks.spot_checks import FUNDS_SPENT
-from rendezvous.money.ops import AdoptVoucher, IntentKind, IntentState, ResumeSender, RetryParked
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.recovery.report import KEY_SHARED, ReleaseUnknown, Report, ResumePaidWork
-from rendezvous.money.tally import Tally
-from rendezvous.money.totals import read_costs, read_totals
-from swarm.content.cid import raw_cid
 from swarm.errors import RpcError, RpcUnreachable
+from swarm.ipfs.cid import raw_cid
 from swarm.model import TERMINAL, Cid, Refusal, Settle, Status
 from swarm.wire import CrawlRules, EthereumSettings
 from swarm.worker.payments.voucher_checks import Expected

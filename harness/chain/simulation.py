@@ -38,8 +38,7 @@ from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
-from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import (
+from rendezvous.ledger.money.ops import (
     AddIntent,
     ClaimSender,
     Finalized,
@@ -51,12 +50,13 @@ from rendezvous.money.ops import (
     Sender,
     Signed,
 )
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.tally import Sums, Tally
-from rendezvous.money.totals import read_totals
-from swarm.content.cid import raw_cid
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.tally import Sums, Tally
+from rendezvous.ledger.money.totals import read_totals
+from rendezvous.ledger.settings import LedgerSettings
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.vouchers import chain_task_id
+from swarm.ipfs.cid import raw_cid
 from swarm.model import TERMINAL, Settle, Status, TaskId
 
 ROOT = address_of("root")

@@ -19,10 +19,10 @@ from harness.ledger import new_task
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
-from rendezvous.money.gas import DAY_S
-from rendezvous.money.headroom import read_job_hold
-from rendezvous.money.ops import RequireLimits
-from swarm.content.cid import raw_cid
+from rendezvous.ledger.money.gas import DAY_S
+from rendezvous.ledger.money.headroom import read_job_hold
+from rendezvous.ledger.money.ops import RequireLimits
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Settle, Status
 
 

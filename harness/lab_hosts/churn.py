@@ -19,7 +19,7 @@ from harness.lab_hosts.caller import (
 )
 from harness.lab_hosts.lab import Host, Lab
 from harness.scene import until
-from swarm.process.retention import measure_tree
+from swarm.system.process.retention import measure_tree
 
 MINUTES = 30
 #: This is longer than the silence after which a host counts as lost.

@@ -20,7 +20,7 @@ from harness.lab_suite.faults_calls import DATA_FILE, MODULE, square, validate, 
 from harness.lab_suite.sharing import open_pool
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Root, Scene, Worker, run, until
-from rendezvous.policy.faults import MAX_PROBE_INTERVAL_S
+from rendezvous.ledger.policy.faults import MAX_PROBE_INTERVAL_S
 from swarm.wire.workers import FUNCTION_FAILS
 
 BROKEN = "attic"

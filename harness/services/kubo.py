@@ -21,7 +21,7 @@ import httpx
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
-from swarm.content.cid import SHA2_256, parse_cid
+from swarm.ipfs.cid import SHA2_256, parse_cid
 
 CONFIGURATION: Final = (
     ("Addresses.Gateway", "[]"),

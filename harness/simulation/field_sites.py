@@ -13,7 +13,7 @@ from typing import Any
 
 import attrs
 
-from rendezvous.policy.crawler.field_counts import FieldCounts
+from rendezvous.apps.crawler.policy.field_counts import FieldCounts
 
 Row = dict[str, Any]
 

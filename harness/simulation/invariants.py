@@ -15,7 +15,7 @@ import attrs
 from harness.ledger import World, check_consistency
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.policy.affinity import SESSION_IDLE_S
+from rendezvous.ledger.policy.affinity import SESSION_IDLE_S
 from swarm.content.calls import is_call
 from swarm.model import TERMINAL, Actor, Cid, JobId, Status, TaskId, Transition
 from swarm.protocol.poll import PollRequest, PollResponse

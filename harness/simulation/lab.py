@@ -25,8 +25,8 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.settings import LedgerSettings
 from swarm import __version__
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Look, Manifest, UrlOutcome, encode_manifest
+from swarm.ipfs.cid import raw_cid
 from swarm.model import JobId, Reason, TaskId
 from swarm.protocol.poll import Done, Failed, Grant
 from swarm.wire import MAX_SLOTS, Hello
@@ -35,7 +35,7 @@ from swarm.wire.workers import Resources
 from swarm.worker.leasing.concurrency import Concurrency
 
 KINDS: Final = {"fn.one": "1", "fn.two": "1"}
-#: This mirrors ``swarm.functions.children``.
+#: This mirrors ``swarm.apps.functions.children``.
 MAX_WAIT_S: Final = 2.0
 FAILURE_S: Final = 0.001
 

@@ -17,14 +17,14 @@ from typing import Any
 import attrs
 
 from harness.ledger import World, new_task
-from rendezvous.api.families.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
 from rendezvous.api.metrics import Metrics
+from rendezvous.apps.crawler.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.content.cid import raw_cid
-from swarm.crawler.extract.mentions import mentions
+from swarm.apps.crawler.extract.mentions import mentions
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Settle
 
 PAYER = "0x" + "9" * 40

@@ -22,9 +22,9 @@ from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.notify import Notifier
 from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
-from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.metrics import Metrics
+from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.errors import refusal_of
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.ledger.cluster.clock import LedgerClock

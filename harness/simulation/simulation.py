@@ -33,8 +33,8 @@ from harness.simulation.worker import Worker
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SetHostPace
+from rendezvous.ledger.policy.egress import prefix_of
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.egress import prefix_of
 from swarm import __version__
 from swarm.wire import Announcement, Hello
 

@@ -9,8 +9,8 @@ from typing import Final
 import attrs
 
 from harness.simulation.time import Timeline
+from swarm.apps.crawler.web.transfer import CONNECT_TIMEOUT_S
 from swarm.content.manifest import Look
-from swarm.web.transfer import CONNECT_TIMEOUT_S
 
 __all__ = ["BANNED", "Response", "SimulatedSite", "Sites"]
 

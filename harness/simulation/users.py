@@ -34,7 +34,7 @@ from rendezvous.ledger.models.admin_ops import (
 )
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, HoldHost, Op, PreparedTask, RemoveWorker, Replay, SetHostPace, Submit
-from rendezvous.policy.pauses import Scope
+from rendezvous.ledger.policy.pauses import Scope
 from swarm.model import JobId, Status, TaskId
 from swarm.wire import Requires
 from swarm.wire.tasks import NO_HOST

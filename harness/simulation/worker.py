@@ -17,8 +17,8 @@ from harness.simulation.root import IncomingPoll, Root
 from harness.simulation.sites import BANNED, Sites
 from harness.simulation.time import Timeline
 from rendezvous.ledger.models.base import WorkerRef
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Look, Manifest, UrlOutcome, encode_manifest
+from swarm.ipfs.cid import raw_cid
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Failed, Grant, GrantPush, PollRejected, PollRequest, PollResponse
 from swarm.wire import Announcement, Hello, decode, encode
@@ -28,7 +28,7 @@ from swarm.worker.leasing.state_machine import StateMachine
 
 __all__ = ["POISON_PATH", "Worker"]
 
-#: These mirror ``swarm.api.session`` and ``swarm.worker.leasing.poll``.
+#: These mirror ``swarm.worker.api.session`` and ``swarm.worker.leasing.poll``.
 RESPONSE_TIMEOUT_S: Final = 15.0
 RECONNECT_DELAY_S: Final = 0.5
 #: These mirror ``swarm.worker.leasing.shutdown``.
@@ -402,7 +402,7 @@ class Worker:
             return
         self._apply(
             self.state.check_before_fetch(grant.fence, self.now)
-        )  # like ``swarm.worker.tools`` before each request
+        )  # like ``swarm.apps.crawler.worker.tools`` before each request
         if grant.fence not in self._running:
             return
         self.checker.check_request(grant.task.id, grant.fence, self.ref)
@@ -427,7 +427,7 @@ class Worker:
             report: Done | Failed
             if reason is not None:
                 report = Failed(task=task, fence=fence, reason=reason, retry_after_s=retry_after_s, ran_s=1.0)
-                if reason == BANNED:  # like ``swarm.worker.triage``
+                if reason == BANNED:  # like ``swarm.apps.crawler.worker.triage``
                     report = msgspec.structs.replace(report, reason="blocked", retryable=False)
             else:
                 report = self._build_result(task, fence, grant.task.kind, look)

@@ -6,7 +6,7 @@ from typing import Final
 
 from rendezvous.alerts.board import Alerts
 from rendezvous.ledger.cluster.timekeeper import Jump, JumpKind
-from swarm.formatting.durations import age
+from swarm.system.text.durations import age
 
 CLOCK_JUMPED: Final = "clock_jumped"
 #: How long the alert lasts.

@@ -13,7 +13,7 @@ def uncovered_tasks(reader: LedgerReader, payer: Address | None) -> dict[Address
     """
     if payer is None:
         return {}
-    from rendezvous.money.reader import MoneyReader
+    from rendezvous.ledger.money.reader import MoneyReader
 
     return MoneyReader(reader).count_uncovered(payer)
 

@@ -2,7 +2,7 @@
 
 Queue intakes also report their dead letters and errors here.
 
-Each finished attempt costs one dictionary update. The rules in ``rendezvous.policy.alarms`` are evaluated every few
+Each finished attempt costs one dictionary update. The rules in ``ledger.policy.alarms`` are evaluated every few
 seconds, outside the request path. Counts cover the events that any root has committed since this root started.
 """
 
@@ -19,7 +19,7 @@ from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.clock import check_clock
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.policy.alarms import (
+from rendezvous.ledger.policy.alarms import (
     MAX_EXECUTOR_ERRORS,
     WINDOW_S,
     AlarmRules,
@@ -28,7 +28,7 @@ from rendezvous.policy.alarms import (
     check_queue_age,
     check_success,
 )
-from rendezvous.policy.replication import find_failover_risk
+from rendezvous.ledger.policy.replication import find_failover_risk
 from swarm.content.calls import CODE_KIND, KIND_PREFIX
 from swarm.errors import SwarmError
 from swarm.model import Reason, RefusalCode, Transition
@@ -59,18 +59,18 @@ LEDGER_UNAVAILABLE: Final = "ledger_unavailable"
 #: Raised by ``rendezvous.api.operator.trust``.
 PRIVATE_JOB_WAITS: Final = "private_job_waits"
 PRIVATE_RESULTS_EXPOSED: Final = "private_results_exposed"
-#: Raised by ``rendezvous.schedules.runner``.
+#: Raised by ``rendezvous.operations.schedules.runner``.
 SCHEDULE_FAILED: Final = "schedule_failed"
-#: Raised by ``rendezvous.schedules.deliveries``.
+#: Raised by ``rendezvous.apps.crawler.deliveries``.
 DELIVERY_FAILED: Final = "delivery_failed"
 DELIVERY_INCOMPLETE: Final = "delivery_incomplete"
-#: Raised by ``rendezvous.recovery.service``.
+#: Raised by ``rendezvous.operations.recovery.service``.
 LEDGER_WENT_BACK: Final = "ledger_went_back"
 ACCESS_SUSPENDED: Final = "access_suspended"
 RECOVERY_WAITS: Final = "recovery_waits"
 RECOVERY_EXCESS: Final = "recovery_excess"
 RECOVERY_UNKNOWN: Final = "recovery_unknown_escrow"
-#: Raised by ``rendezvous.recovery.new_start``.
+#: Raised by ``rendezvous.operations.recovery.new_start``.
 LEDGER_LOST: Final = "ledger_lost"
 #: Raised by the crawler's field guard.
 DROPPED: Final = "field_dropped"

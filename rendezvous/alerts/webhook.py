@@ -29,9 +29,9 @@ from rendezvous.alerts.board import Alert
 from rendezvous.alerts.chat import build_chat_fields
 from rendezvous.http_client import open_session
 from swarm.errors import ConfigurationError
-from swarm.formatting.terminal import escape_line
-from swarm.net.error_text import reason_of
 from swarm.protocol.identity import read_private
+from swarm.system.net.error_text import reason_of
+from swarm.system.text.terminal import escape_line
 
 log = structlog.get_logger()
 

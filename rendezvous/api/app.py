@@ -33,7 +33,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.api.routes import ROUTES
 from rendezvous.api.versions import check_agent, check_worker
 from rendezvous.errors import refusal_of
-from swarm.api.parts import UPLOAD_HEADER
+from swarm.client.parts import UPLOAD_HEADER
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import check_storable, decode, encode

@@ -18,10 +18,10 @@ import attrs
 
 from rendezvous.ledger.cluster.roles import RootInfo
 from swarm import __version__
+from swarm.apps.crawler.web.signature import RequestSigner, signer_for
 from swarm.model import Address, Refusal, RefusalCode
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
 from swarm.protocol.versions import PROTOCOL_RELEASE
-from swarm.web.signature import RequestSigner, signer_for
 from swarm.wire import (
     MAX_INLINE_MANIFEST_BYTES,
     MAX_MANIFEST_BYTES,

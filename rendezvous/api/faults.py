@@ -8,7 +8,7 @@ from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.faults import is_scope
+from rendezvous.ledger.policy.faults import is_scope
 from swarm.errors import SwarmError
 from swarm.model import JobId
 from swarm.stored_text import split_traceback

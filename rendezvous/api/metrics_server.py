@@ -15,7 +15,7 @@ from aiohttp import web
 from rendezvous.api.exposition import expose
 from rendezvous.api.resources import ApiServer
 from swarm.errors import ConfigurationError
-from swarm.net.bind import Bind
+from swarm.system.net.bind import Bind
 
 log = structlog.get_logger()
 

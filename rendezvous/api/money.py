@@ -16,9 +16,9 @@ from swarm.errors import LedgerUnavailable
 if TYPE_CHECKING:
     from rendezvous.api.bootstrap import SettingsPublisher
     from rendezvous.ledger.ledger import Ledger
+    from rendezvous.ledger.money.tally import Sums, Tally
+    from rendezvous.ledger.money.totals import Totals
     from rendezvous.ledger.reader import LedgerReader
-    from rendezvous.money.tally import Sums, Tally
-    from rendezvous.money.totals import Totals
     from swarm.model import Address, JobId
     from swarm.wire import TaskView
     from swarm.wire.payments import EarningsView, JobCost
@@ -92,7 +92,7 @@ class MoneyReports:
         """
         if await self.find_payer() is None:
             return {}
-        from rendezvous.money.totals import read_costs
+        from rendezvous.ledger.money.totals import read_costs
 
         costs = await self._read(lambda reader, sums: read_costs(reader, jobs, sums=sums), wait=wait, is_fresh=is_fresh)
         return costs or {}
@@ -101,7 +101,7 @@ class MoneyReports:
         """Return the earnings of these payout addresses."""
         if await self.find_payer() is None:
             return {}
-        from rendezvous.money.totals import list_earnings
+        from rendezvous.ledger.money.totals import list_earnings
 
         addresses = list(payees)
         return await self._read(lambda _, sums: list_earnings(addresses, sums=sums), wait=wait) or {}
@@ -110,7 +110,7 @@ class MoneyReports:
         """Return the payer's rewards and gas, or None if the swarm has never paid."""
         if (payer := await self.find_payer()) is None:
             return None
-        from rendezvous.money.totals import read_totals
+        from rendezvous.ledger.money.totals import read_totals
 
         return await self._read(lambda reader, sums: read_totals(reader, payer, sums=sums), wait=wait)
 
@@ -118,7 +118,7 @@ class MoneyReports:
         """Return a task with the steps of its payment."""
         if task.reward_wei == "0":
             return task
-        from rendezvous.money.steps import read_steps
+        from rendezvous.ledger.money.steps import read_steps
 
         return msgspec.structs.replace(task, payments=await self._ledger.read(lambda reader: read_steps(reader, task)))
 
@@ -162,7 +162,7 @@ class MoneyReports:
                     self.is_loading = False
 
     async def _use_tally(self, use: Callable[[LedgerReader, Tally], T]) -> T:
-        from rendezvous.money.tally import Tally
+        from rendezvous.ledger.money.tally import Tally
 
         def read(reader: LedgerReader) -> T:
             with self._updating:

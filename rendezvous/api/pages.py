@@ -15,11 +15,11 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import page
 from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.errors import MalformedInput, UntrustedSettings
-from swarm.formatting import shell
 from swarm.installer.line import Shell
 from swarm.model import Refusal, RefusalCode
-from swarm.process.extras import format_uv_install
 from swarm.protocol.signing import JoinLink, format_join_link, verify_settings
+from swarm.system.process.extras import format_uv_install
+from swarm.system.text import shell
 from swarm.wire import SignedSettings
 
 #: Time for which clients may cache ``/settings``.

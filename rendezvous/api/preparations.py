@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.worker import Worker
-from swarm.formatting.terminal import escape_line
 from swarm.model import JobId
+from swarm.system.text.terminal import escape_line
 from swarm.wire import MAX_INT
 from swarm.wire.preparations import INSTALLING, PreparationView
 

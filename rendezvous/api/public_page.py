@@ -8,7 +8,7 @@ from typing import Final
 
 from rendezvous.api.public_summary import RECENT_DAYS, ContributorView, DailyTasks, PublicStatus
 from rendezvous.api.spec.docs_page import page
-from swarm.formatting.durations import format_run_time, format_time
+from swarm.system.text.durations import format_run_time, format_time
 
 _COLUMNS: Final = ("Workers", "Tasks", f"Last {RECENT_DAYS} days", "Time")
 

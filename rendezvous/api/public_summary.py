@@ -9,8 +9,8 @@ from typing import Final
 from rendezvous.ledger.credit import Contributor
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.job_queues import DAY_S
-from swarm.formatting.names import fold_name
 from swarm.model import Status
+from swarm.system.text.names import fold_name
 from swarm.wire import Response
 
 RECENT_DAYS: Final = 30

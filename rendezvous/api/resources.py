@@ -20,43 +20,43 @@ from rendezvous.api.bootstrap import SettingsPublisher
 from rendezvous.api.cache import AsyncCache
 from rendezvous.api.descriptors import DescriptorReserve
 from rendezvous.api.dispatch.acceptance import Accept
-from rendezvous.api.dispatch.crawl_delay import CrawlDelays
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.waker import Waker
-from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.rate_limit import Network, RateLimiter, client_address
 from rendezvous.api.http.uploads import PendingUploads
-from rendezvous.api.key_directory import KeyDirectory
-from rendezvous.api.live_output import LiveBuffers
 from rendezvous.api.metrics import Metrics, Values
 from rendezvous.api.money import MoneyReports
 from rendezvous.api.public_summary import PublicStatus
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.throughput import ThroughputMeter
+from rendezvous.apps.crawler.api.crawl_delay import CrawlDelays
+from rendezvous.apps.crawler.api.key_directory import KeyDirectory
+from rendezvous.apps.crawler.spot_checks import SpotChecks
+from rendezvous.apps.functions.api.live_output import LiveBuffers
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.outputs import AllowedOutput
+from rendezvous.ledger.policy.outputs import AllowedOutput
 from rendezvous.store.cleanup import Cleanup
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
 from rendezvous.store.space import SpaceGuard
+from swarm.client.jobs.report import JobReport
 from swarm.eth.gas import GasPrice
-from swarm.jobs.report import JobReport
 from swarm.model import Address, JobId, Refusal, Wei
-from swarm.process.lazy import lazy_instance
+from swarm.system.process.lazy import lazy_instance
 from swarm.wire.components import Components
 
 if TYPE_CHECKING:
-    from rendezvous.api.reports import JobReports
-    from rendezvous.crawler.logins import Logins
-    from rendezvous.crawler.preview import Previews
-    from rendezvous.crawler.quality.baselines import Baselines
-    from rendezvous.crawler.quality.field_guard import FieldGuard
-    from rendezvous.robots.cache import RobotsCache
+    from rendezvous.apps.crawler.api.job_reports import JobReports
+    from rendezvous.apps.crawler.logins import Logins
+    from rendezvous.apps.crawler.preview import Previews
+    from rendezvous.apps.crawler.quality.baselines import Baselines
+    from rendezvous.apps.crawler.quality.field_guard import FieldGuard
+    from rendezvous.apps.crawler.robots.cache import RobotsCache
 
 log = structlog.get_logger()
 
@@ -179,18 +179,18 @@ class ApiServer:
     webhook: Webhook | None = None
     uploads: PendingUploads = attrs.field(factory=PendingUploads)
     logins: Logins = attrs.Factory(
-        lambda self: lazy_instance("rendezvous.crawler.logins:Logins", self.ledger, self.robots), takes_self=True
+        lambda self: lazy_instance("rendezvous.apps.crawler.logins:Logins", self.ledger, self.robots), takes_self=True
     )
     descriptors: DescriptorReserve = attrs.field(factory=DescriptorReserve)
     evidence: AsyncCache[JobReport] = attrs.field(factory=lambda: AsyncCache(ttl_s=REPORT_TTL_S, clock=time.monotonic))
     reports: JobReports = attrs.Factory(
         lambda self: lazy_instance(
-            "rendezvous.api.reports:JobReports", self.ledger, self.store, self.fields, self.evidence
+            "rendezvous.apps.crawler.api.job_reports:JobReports", self.ledger, self.store, self.fields, self.evidence
         ),
         takes_self=True,
     )
     baselines: Baselines = attrs.Factory(
-        lambda self: lazy_instance("rendezvous.crawler.quality.baselines:Baselines", self.ledger, self.store),
+        lambda self: lazy_instance("rendezvous.apps.crawler.quality.baselines:Baselines", self.ledger, self.store),
         takes_self=True,
     )
     money: MoneyReports = attrs.Factory(lambda self: MoneyReports(self.ledger, self.publisher), takes_self=True)

@@ -14,54 +14,41 @@ from rendezvous.api import pages, uploads
 from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.installer import routes as installer
-from rendezvous.api.key_directory import DIRECTORY_TYPE
 from rendezvous.api.operator import admin, policy, rules, status, workers
 from rendezvous.api.public_status import public_status, public_status_page
 from rendezvous.api.requester import (
     account,
     archive,
-    calls,
     content,
     deletion,
     events,
-    fields,
     inputs,
     kinds,
     open_jobs,
     pauses,
     queue,
     receipt,
-    reports,
     schedules,
     search,
     submit,
     tasks,
 )
-from rendezvous.api.requester.call_output import output_block, take_live_output
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
-from rendezvous.api.worker import (
-    cookies,
-    credit,
-    diagnostics,
-    earnings,
-    enrol,
-    leases,
-    poll,
-    robots,
-    signing_keys,
-    statements,
-    tunnel,
-)
-from rendezvous.api.worker.call_output import send_live_output, upload_output
+from rendezvous.api.worker import credit, diagnostics, earnings, enrol, leases, poll, statements, tunnel
 from rendezvous.api.worker.inputs import BLOCK_TYPE, input_block, input_permit
-from swarm.content.bundle import MAX_BUNDLE_BYTES
-from swarm.content.car import CAR_TYPE
-from swarm.content.cid import LEAF_BYTES
+from rendezvous.apps.crawler.api import cookies, fields, reports, robots, signing_keys
+from rendezvous.apps.crawler.api.key_directory import DIRECTORY_TYPE
+from rendezvous.apps.functions.api import calls
+from rendezvous.apps.functions.api.requester_output import output_block, take_live_output
+from rendezvous.apps.functions.api.worker_output import send_live_output, upload_output
+from swarm.ipfs.bundle import MAX_BUNDLE_BYTES
+from swarm.ipfs.car import CAR_TYPE
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
-from swarm.urls.canonical import MAX_URL_CHARACTERS
+from swarm.system.net.urls import MAX_URL_CHARACTERS
 from swarm.wire import (
     MAX_POLL_BYTES,
     MAX_SUBMISSION_BYTES,

@@ -19,9 +19,9 @@ from aiohttp import web
 from rendezvous.api.http.tls_site import TlsSite
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
-from swarm.net.interfaces import get_host_scope, is_assigned, list_unique_local_addresses
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
+from swarm.system.net.interfaces import get_host_scope, is_assigned, list_unique_local_addresses
+from swarm.system.net.urls import is_this_machine
 
 #: Connections that wait to be accepted. A whole fleet reconnects at once after a restart.
 BACKLOG: Final = 1_024

@@ -71,7 +71,7 @@ def read_funding_stall(server: ApiServer, reader: LedgerReader, job: JobView) ->
     """Return the lack of gas or ether that keeps a job's paid tasks from workers."""
     if not _may_be_held(server, job):
         return None
-    from rendezvous.money.headroom import read_job_hold  # an unpaid root imports no payment code
+    from rendezvous.ledger.money.headroom import read_job_hold  # an unpaid root imports no payment code
 
     hold = read_job_hold(reader, job.id)
     if hold is None:

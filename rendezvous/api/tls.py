@@ -12,8 +12,8 @@ import structlog
 from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.protocol.identity import write_private
+from swarm.system.net.certificates import ROOT_CERTIFICATE_FILE
 
 log = structlog.get_logger()
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
-from swarm.content.bundle import read_bundle
+from swarm.ipfs.bundle import read_bundle
 from swarm.model import Refusal, RefusalCode
 from swarm.wire.jobs import Reservation, ResultSize
 

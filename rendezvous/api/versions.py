@@ -18,9 +18,9 @@ from rendezvous.api.http.request import Caller
 from rendezvous.api.resources import ApiServer
 from swarm import __version__
 from swarm.errors import MalformedInput
-from swarm.formatting.counts import list_names, number_of
 from swarm.model import AGENT, Refusal, RefusalCode
 from swarm.protocol.versions import PROTOCOL_RELEASE, describe_old_root, is_later
+from swarm.system.text.counts import list_names, number_of
 from swarm.wire import Label, decode
 from swarm.wire.workers import Stall, to_line
 

@@ -1,6 +1,6 @@
 """The part of the wallet and the gas limits that the root's commitments leave, at the last known price.
 
-The scheduler grants paid tasks only from this part (``rendezvous.money.headroom``). Transactions that no worker is
+The scheduler grants paid tasks only from this part (``ledger.money.headroom``). Transactions that no worker is
 waiting for must fit in it too, so that they never take what an earned reward needs.
 
 A task may end up alone in its transactions, so it is counted with their whole cost. Batches cost about a third of
@@ -18,9 +18,9 @@ from rendezvous.chain.contract import add_gas_margin
 from rendezvous.chain.gas_limits import GasBudget
 from rendezvous.chain.planner import Shortage, describe_limit, describe_low_funds
 from rendezvous.chain.view import AlertCondition, ChainView, OutboxRules
-from rendezvous.money.commitments import Commitments
-from rendezvous.money.gas import round_up_to_gwei
-from rendezvous.money.headroom import (
+from rendezvous.ledger.money.commitments import Commitments
+from rendezvous.ledger.money.gas import round_up_to_gwei
+from rendezvous.ledger.money.headroom import (
     COLLATERAL,
     FUNDS,
     GAS,
@@ -32,7 +32,7 @@ from rendezvous.money.headroom import (
     describe_requester_limit,
     find_short_limit,
 )
-from rendezvous.money.ops import Backlog, Hold, Intent, IntentKind, Limit, LimitsSet, TaskCosts, TxState
+from rendezvous.ledger.money.ops import Backlog, Hold, Intent, IntentKind, Limit, LimitsSet, TaskCosts, TxState
 from swarm.eth.gas import COMPLETE_BASE_GAS, COMPLETE_GAS, GasPrice, estimate_single_transactions
 from swarm.model import Wei
 

@@ -24,8 +24,8 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.idle_blocks import PayerState, count_step_windows, fetch_state, find_idle_end
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.money.ops import Intent, IntentKind, IntentState, SaveAudit
-from rendezvous.money.reader import MAX_NONCES, MoneyReader, TransactionStatus, read_money
+from rendezvous.ledger.money.ops import Intent, IntentKind, IntentState, SaveAudit
+from rendezvous.ledger.money.reader import MAX_NONCES, MoneyReader, TransactionStatus, read_money
 from swarm.errors import RpcError
 from swarm.eth.json_rpc import is_rate_limited
 from swarm.model import Address, Wei

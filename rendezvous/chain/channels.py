@@ -14,8 +14,8 @@ import structlog
 
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.money.ops import ChannelSeen, SeeChannels
-from rendezvous.money.reader import MoneyReader, read_money
+from rendezvous.ledger.money.ops import ChannelSeen, SeeChannels
+from rendezvous.ledger.money.reader import MoneyReader, read_money
 from swarm.model import Address
 
 log = structlog.get_logger()

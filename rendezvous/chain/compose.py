@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from rendezvous.chain import escrow
-from rendezvous.money.ops import Intent, IntentKind
+from rendezvous.ledger.money.ops import Intent, IntentKind
 from swarm.eth.vouchers import Channel, chain_task_id
 from swarm.model import Address, Wei
 

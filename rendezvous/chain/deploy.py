@@ -25,7 +25,7 @@ from swarm.eth.amounts import show_wei
 from swarm.eth.confirmations import await_receipt
 from swarm.eth.json_rpc import redact_url
 from swarm.model import Address, Wei
-from swarm.net.error_text import reason_of
+from swarm.system.net.error_text import reason_of
 
 if TYPE_CHECKING:
     from web3 import Web3

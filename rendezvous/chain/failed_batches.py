@@ -14,7 +14,7 @@ from rendezvous.chain.compose import Balances, chain_task, channels_of, compose,
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractError, TaskState
 from rendezvous.chain.view import ChainView
-from rendezvous.money.ops import Intent, IntentKind, ItemOutcome, Transaction, Verdict
+from rendezvous.ledger.money.ops import Intent, IntentKind, ItemOutcome, Transaction, Verdict
 from swarm.eth.vouchers import Channel
 from swarm.model import Address
 

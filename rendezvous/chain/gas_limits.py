@@ -16,7 +16,7 @@ import attrs
 
 from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.models.admin_ops import AllowanceView
-from rendezvous.money.ops import Backlog, Intent, TxState
+from rendezvous.ledger.money.ops import Backlog, Intent, TxState
 from swarm.model import Wei
 
 #: Enough for the largest batch at 3 gwei per gas.

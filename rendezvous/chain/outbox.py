@@ -32,12 +32,12 @@ from rendezvous.chain.prices import fetch_gas_price
 from rendezvous.chain.replacement import Offer, Rejection, is_repetition, price_first, price_replacement, read_rejection
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt, fetch_view
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.money import ops
-from rendezvous.money.commitments import count_funded_ahead, read_commitments
-from rendezvous.money.headroom import Need
-from rendezvous.money.ops import Intent, IntentKind, SenderHeld, Transaction, TxState, Verdict
-from rendezvous.money.reader import MoneyReader, read_money
-from rendezvous.money.recovery.report import KEY_SHARED
+from rendezvous.ledger.money import ops
+from rendezvous.ledger.money.commitments import count_funded_ahead, read_commitments
+from rendezvous.ledger.money.headroom import Need
+from rendezvous.ledger.money.ops import Intent, IntentKind, SenderHeld, Transaction, TxState, Verdict
+from rendezvous.ledger.money.reader import MoneyReader, read_money
+from rendezvous.ledger.money.recovery.report import KEY_SHARED
 from swarm.errors import RpcError, RpcUnreachable, SwarmError
 from swarm.eth.amounts import show_wei
 from swarm.eth.gas import GasPrice

@@ -15,8 +15,8 @@ from rendezvous.chain.fees import HEADROOM, Fees
 from rendezvous.chain.gas_limits import DEFAULT_TRANSACTION_WEI, Ceiling, GasBudget
 from rendezvous.chain.replacement import Offer
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView
-from rendezvous.money.gas import describe_spending
-from rendezvous.money.ops import Hold, Intent, Plan
+from rendezvous.ledger.money.gas import describe_spending
+from rendezvous.ledger.money.ops import Hold, Intent, Plan
 from swarm.errors import RpcError
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.eth.json_rpc import is_execution_error

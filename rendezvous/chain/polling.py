@@ -18,7 +18,7 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.outbox import Outbox, Round
 from rendezvous.chain.rpc import check_results
 from rendezvous.chain.view import ChainView
-from rendezvous.money.ops import Backlog, TxState
+from rendezvous.ledger.money.ops import Backlog, TxState
 
 #: A pending transaction is polled at this fraction of the time since the last progress, which bounds the added delay.
 BACKOFF_FRACTION: Final = 0.2

@@ -2,7 +2,7 @@
 
 It wakes on ledger commits, and otherwise reads the ledger every second while work is pending and every ten seconds
 when idle. ``rendezvous.chain.polling`` decides when to query the chain. Failures are retried indefinitely and raise an
-alert if they persist. ``rendezvous.money.mark_paid`` updates the tasks when their transactions become final.
+alert if they persist. ``rendezvous.ledger.money.mark_paid`` updates the tasks when their transactions become final.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, Out
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.money.ops import ClaimSender, RequireLimits, Sender, SenderHeld
-from rendezvous.money.reader import MoneyReader, read_money
+from rendezvous.ledger.money.ops import ClaimSender, RequireLimits, Sender, SenderHeld
+from rendezvous.ledger.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.eth.gas import GasPrice
 from swarm.eth.json_rpc import is_rate_limited, redact_url
 from swarm.model import TERMINAL, Address, Transition, Wei
-from swarm.net.backoff import backoff_delay
+from swarm.system.net.backoff import backoff_delay
 from swarm.wire import EthereumSettings
 
 log = structlog.get_logger()

@@ -20,17 +20,17 @@ from rendezvous.chain.escrow import ContractEvent
 from rendezvous.chain.rpc import Rpc, check_results
 from rendezvous.chain.view import ChainView
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.money.ops import Backlog, IntentKind, TxState
+from rendezvous.ledger.money.reader import MoneyReader, read_money
+from rendezvous.ledger.money.recovery.escrow import Funding
+from rendezvous.ledger.money.recovery.events import ChainEvent, ImportEvents
+from rendezvous.ledger.money.recovery.report import has_unexamined_stop
 from rendezvous.ledger.recovery import RecoveryState
 from rendezvous.ledger.rollback import CheckNonce
-from rendezvous.money.ops import Backlog, IntentKind, TxState
-from rendezvous.money.reader import MoneyReader, read_money
-from rendezvous.money.recovery.escrow import Funding
-from rendezvous.money.recovery.events import ChainEvent, ImportEvents
-from rendezvous.money.recovery.report import has_unexamined_stop
-from swarm.content.cid import Codec, format_cid
 from swarm.errors import LedgerUnavailable, RpcError, RpcUnreachable
+from swarm.ipfs.cid import Codec, format_cid
 from swarm.model import Address
-from swarm.net.backoff import backoff_delay
+from swarm.system.net.backoff import backoff_delay
 
 log = structlog.get_logger()
 

@@ -13,7 +13,7 @@ import attrs
 
 from rendezvous.chain.fees import HEADROOM, Fees, bump, first_fees, min_replacement, replacement_fees
 from rendezvous.chain.view import ChainView, OutboxRules
-from rendezvous.money.ops import Attempt, Plan, Transaction
+from rendezvous.ledger.money.ops import Attempt, Plan, Transaction
 from swarm.errors import RpcError
 from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
 from swarm.model import Wei

@@ -25,7 +25,7 @@ from swarm.eth.json_rpc import (
     response_errors,
     result_of,
 )
-from swarm.net.error_text import reason_of
+from swarm.system.net.error_text import reason_of
 
 #: A request that times out is retried in the next sweep.
 TIMEOUT_S: Final = 10.0

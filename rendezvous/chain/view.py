@@ -12,7 +12,7 @@ from rendezvous.chain import escrow
 from rendezvous.chain.contract import MAX_GAS, PayerOnChain
 from rendezvous.chain.hardhat import add_reset_hint
 from rendezvous.chain.rpc import Call, check_results
-from rendezvous.money.ops import Backlog, Sender, Transaction, TxState
+from rendezvous.ledger.money.ops import Backlog, Sender, Transaction, TxState
 from swarm.errors import RpcError
 from swarm.eth import calldata
 from swarm.eth.json_rpc import is_unknown_method

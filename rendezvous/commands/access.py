@@ -12,10 +12,10 @@ import click
 from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger
 from rendezvous.commands.location import add_location, name_location
 from rendezvous.settings import RootSettings
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age
 from swarm.model import Role
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import age
 
 if TYPE_CHECKING:
     from rendezvous.ledger.reader import LedgerReader

@@ -17,13 +17,13 @@ from rendezvous.commands.base import apply, find_data_directory, options, print_
 from rendezvous.commands.ledger import existing_ledger
 from rendezvous.commands.location import add_location
 from swarm.errors import LedgerUnavailable
-from swarm.formatting.terminal import unwrap
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.terminal import unwrap
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import Engine
 
-    from rendezvous.recovery.backup import Batches
+    from rendezvous.operations.recovery.backup import Batches
     from rendezvous.settings import RootSettings
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False)
@@ -50,7 +50,7 @@ def backup(settings: RootSettings, directory: Path) -> None:
     include the root's command-line options, or files outside the data directory (--tls-key, --psk, --chain-key).
     """
     from rendezvous.ledger.db.engine import find_sqlite_file
-    from swarm.storage.sqlite_file import keep_readable
+    from swarm.system.files.sqlite_file import keep_readable
 
     file = find_sqlite_file(find_data_directory(settings).ledger_location(settings.ledger))
     with keep_readable(Path(file)) if file else nullcontext(), existing_ledger(settings) as (engine, ledger_name):
@@ -59,7 +59,7 @@ def backup(settings: RootSettings, directory: Path) -> None:
 
 def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory: Path) -> None:
     from rendezvous.ledger.reader import LedgerReader
-    from rendezvous.recovery.backup import back_up_all
+    from rendezvous.operations.recovery.backup import back_up_all
 
     root = find_data_directory(settings)
     print_text(f"copying the ledger at {ledger_name}, then the blocks", err=True)
@@ -102,8 +102,8 @@ def restore(settings: RootSettings, backup: Path, inspect: bool = False) -> None
     from rendezvous.directory import ledger_url_in
     from rendezvous.ledger.db.engine import open_engine
     from rendezvous.ledger.models.admin_ops import Pause
-    from rendezvous.policy.pauses import Scope
-    from rendezvous.recovery.backup import restore_all
+    from rendezvous.ledger.policy.pauses import Scope
+    from rendezvous.operations.recovery.backup import restore_all
 
     engine = open_engine(settings.ledger or ledger_url_in(settings.data))
     try:

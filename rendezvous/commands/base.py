@@ -20,17 +20,17 @@ import click
 from rendezvous.commands.location import add_location
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.formatting.terminal import fit
 from swarm.model import Refusal
-from swarm.process.command_line import setting_option
-from swarm.process.settings import ENVIRONMENT_PREFIX, declared, duration_s, load
+from swarm.system.process.command_line import setting_option
+from swarm.system.process.settings import ENVIRONMENT_PREFIX, declared, duration_s, load
+from swarm.system.text.terminal import fit
 
 if TYPE_CHECKING:
     from rendezvous.directory import RootDirectory
     from rendezvous.ledger.db.engine import LedgerEngine
     from rendezvous.ledger.models.ops import Op
+    from rendezvous.ledger.money.reader import MoneyReader
     from rendezvous.ledger.reader import LedgerReader
-    from rendezvous.money.reader import MoneyReader
     from swarm.eth.chain_reader import ChainReader
     from swarm.model import Address
 
@@ -175,7 +175,7 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
     """
     from rendezvous.ledger.db.engine import open_engine, open_plain_engine
     from rendezvous.ledger.db.migrate import migrate
-    from swarm.process.logs import configure_fallback
+    from swarm.system.process.logs import configure_fallback
 
     configure_fallback("info")
     location = settings.ledger or find_data_directory(settings).ledger_location(None)
@@ -217,7 +217,7 @@ def warn_unknown_owner(settings: RootSettings, name: str) -> None:
 
 def read_money(settings: RootSettings, query: Callable[[MoneyReader], T]) -> T:
     """Run a query on the ledger's payment tables."""
-    from rendezvous.money.reader import MoneyReader
+    from rendezvous.ledger.money.reader import MoneyReader
 
     return read_ledger(settings, lambda reader: query(MoneyReader(reader)))
 

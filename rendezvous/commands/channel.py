@@ -16,15 +16,15 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import format_time
-from swarm.formatting.terminal import measure_width
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import format_time
+from swarm.system.text.terminal import measure_width
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from rendezvous.money.channels import ChannelRow
-    from rendezvous.money.ops import AddIntent
+    from rendezvous.ledger.money.channels import ChannelRow
+    from rendezvous.ledger.money.ops import AddIntent
 
 
 @click.group(cls=Group)
@@ -120,7 +120,7 @@ def pay(settings: RootSettings, workers: tuple[str, ...], every: bool, least: st
 
 def payout_of(row: ChannelRow) -> AddIntent:
     """Build an intent that pays a worker's earnings, up to the locked collateral."""
-    from rendezvous.money.ops import AddIntent, IntentKind
+    from rendezvous.ledger.money.ops import AddIntent, IntentKind
 
     return AddIntent(
         kind=IntentKind.PAYOUT,
@@ -136,7 +136,7 @@ def _confirm(settings: RootSettings, rows: list[ChannelRow], *, yes: bool) -> No
     """Show the cost of the payout and ask for confirmation. Without a terminal, ``--yes`` is required."""
     from rendezvous.chain import escrow
     from rendezvous.chain.compose import MAX_BATCH_ITEMS
-    from rendezvous.money.ops import IntentKind
+    from rendezvous.ledger.money.ops import IntentKind
 
     size = MAX_BATCH_ITEMS[IntentKind.PAYOUT.slot]
     due_wei = sum(row.due_wei for row in rows)
@@ -175,7 +175,7 @@ def close(settings: RootSettings, workers: tuple[str, ...], every: bool) -> None
     Unredeemed earnings are still owed, and are locked again. A channel stays open if it is funded for new work during
     the delay.
     """
-    from rendezvous.money.ops import AddIntent, IntentKind
+    from rendezvous.ledger.money.ops import AddIntent, IntentKind
 
     selected = [row for row in _select_channels(settings, workers, every) if row.locked_wei]
     ops = [

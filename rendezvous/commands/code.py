@@ -45,7 +45,7 @@ def allow_sender(settings: RootSettings, name: str, why: str) -> None:
 
     NAME is the owner of a key, as shown by `swarm-root keys list`.
     """
-    from rendezvous.ledger.code_senders import AllowCode
+    from rendezvous.apps.functions.ledger.code_senders import AllowCode
     from rendezvous.wiring import OPERATOR
 
     check_owner_name(name)
@@ -64,7 +64,7 @@ def deny_sender(settings: RootSettings, name: str, why: str) -> None:
 
     NAME's unfinished calls with sent code fail, including those that are running. Other tasks are not affected.
     """
-    from rendezvous.ledger.code_senders import DenyCode
+    from rendezvous.apps.functions.ledger.code_senders import DenyCode
     from rendezvous.wiring import OPERATOR
 
     check_owner_name(name)

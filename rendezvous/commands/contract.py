@@ -31,7 +31,7 @@ from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import show_wei
-from swarm.formatting.shell import quote
+from swarm.system.text.shell import quote
 
 if TYPE_CHECKING:
     from rendezvous.chain.deploy import DeployPlan

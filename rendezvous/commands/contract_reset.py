@@ -22,8 +22,8 @@ from rendezvous.commands.base import apply, keystore_of, open_node, read_money, 
 from rendezvous.commands.ledger import existing_ledger
 from rendezvous.directory import ContractFile, RootDirectory
 from rendezvous.ledger.backup import check_no_roots_running
-from rendezvous.money.ops import Sender
-from rendezvous.money.reset import MoveOpenRewards
+from rendezvous.ledger.money.ops import Sender
+from rendezvous.ledger.money.reset import MoveOpenRewards
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, RpcError
 from swarm.eth.chain_reader import ChainReader

@@ -8,7 +8,7 @@ from rendezvous.commands.base import apply, find_data_directory, options, print_
 from rendezvous.commands.help import Group
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.formatting.names import fold_name
+from swarm.system.text.names import fold_name
 
 
 @click.group(cls=Group)

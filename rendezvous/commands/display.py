@@ -8,11 +8,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from rendezvous.ledger.state.live_workers import LIVE_S
-from swarm.formatting.counts import list_names, number_of
-from swarm.formatting.ids import shorten_address
-from swarm.formatting.terminal import escape_line
-from swarm.process.log_sentences import Sentences, describe_event
-from swarm.process.screen import Screen
+from swarm.system.process.log_sentences import Sentences, describe_event
+from swarm.system.process.screen import Screen
+from swarm.system.text.counts import list_names, number_of
+from swarm.system.text.ids import shorten_address
+from swarm.system.text.terminal import escape_line
 
 if TYPE_CHECKING:
     from rendezvous.fleet.registry import Fleet

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from swarm.process.command_line import Command, HelpSections, SectionedGroup
+from swarm.system.process.command_line import Command, HelpSections, SectionedGroup
 
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Setup and maintenance": ("run", "init", "backup", "restore", "recovery", "upgrade", "migrate", "gc"),

@@ -11,10 +11,10 @@ from typing import Any, Final
 
 from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings
-from swarm.process.settings import declared
 from swarm.protocol.identity import write_private
+from swarm.system.process.settings import declared
 
-#: Read by ``swarm.doctor.directory``.
+#: Read by ``swarm.cli.doctor.directory``.
 LAST_START_FILE: Final = "last-start.txt"
 
 

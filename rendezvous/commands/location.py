@@ -13,7 +13,7 @@ from collections.abc import MutableMapping
 from typing import Any, Final
 
 from rendezvous.settings import RootSettings
-from swarm.process.settings import load
+from swarm.system.process.settings import load
 
 #: The suggested commands that take both ``--data`` and ``--ledger``.
 LEDGER_COMMANDS: Final = (

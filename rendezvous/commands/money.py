@@ -29,7 +29,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import parse_wei, show_wei
 from swarm.model import Address, Wei
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 
 @click.group(cls=Group)
@@ -113,7 +113,7 @@ def show_wallet(settings: RootSettings) -> None:
 
 
 def _describe_reserved(settings: RootSettings, payer: Address) -> str:
-    from rendezvous.money.totals import read_totals
+    from rendezvous.ledger.money.totals import read_totals
 
     try:
         reserved_wei = read_ledger(settings, lambda reader: read_totals(reader, payer)).reserved_wei
@@ -134,9 +134,9 @@ def resume(settings: RootSettings) -> None:
     The ledger may instead have lost its own transactions, so this command is refused until the recovery has accounted
     for them. See swarm-root recovery.
     """
+    from rendezvous.ledger.money.ops import ResumeSender
+    from rendezvous.ledger.money.recovery.report import KEY_SHARED, has_unexamined_stop
     from rendezvous.ledger.rollback import CheckNonce
-    from rendezvous.money.ops import ResumeSender
-    from rendezvous.money.recovery.report import KEY_SHARED, has_unexamined_stop
 
     with open_payer(settings) as (node, _contract, address):
         nonce = node.number("eth_getTransactionCount", address, "latest")
@@ -164,7 +164,7 @@ def retry(settings: RootSettings) -> None:
 
     The running root sends the transactions.
     """
-    from rendezvous.money.ops import RetryParked
+    from rendezvous.ledger.money.ops import RetryParked
 
     retried = apply(settings, RetryParked(address=payer_of(settings)))
     print_text(f"queued: {retried} parked intents will be retried")
@@ -184,7 +184,7 @@ def deposit(settings: RootSettings, amount: str) -> None:
     Deposits are optional. Without one, each funding transaction carries its own ether. Funding from a deposit costs no
     more.
     """
-    from rendezvous.money.ops import AddIntent, IntentKind
+    from rendezvous.ledger.money.ops import AddIntent, IntentKind
 
     amount_wei = _parse_positive_wei(amount)
     with open_payer(settings) as (node, contract, address):
@@ -213,7 +213,7 @@ def withdraw(settings: RootSettings, amount: str, to: str) -> None:
 
     Rewards for unfinished tasks are reserved and cannot be withdrawn. The running root sends the transaction.
     """
-    from rendezvous.money.ops import AddIntent, IntentKind
+    from rendezvous.ledger.money.ops import AddIntent, IntentKind
     from swarm.eth.abi import is_address
 
     amount_wei = _parse_positive_wei(amount)

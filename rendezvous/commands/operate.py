@@ -21,17 +21,17 @@ import orjson
 
 from rendezvous.commands.base import duration_of, find_data_directory, options, print_text
 from rendezvous.settings import RootSettings
-from swarm.api.address import add_key_id, is_same_root, normalize_root_url, parse_api_key
-from swarm.api.references import match_job, match_task
+from swarm.client.address import add_key_id, is_same_root, normalize_root_url, parse_api_key
+from swarm.client.references import match_job, match_task
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, SwarmError
-from swarm.formatting.durations import age
-from swarm.formatting.ids import shorten_address
-from swarm.net.plain_http import to_https
-from swarm.process.command_line import Command
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.plain_http import to_https
+from swarm.system.net.urls import is_this_machine
+from swarm.system.process.command_line import Command
+from swarm.system.text.durations import age
+from swarm.system.text.ids import shorten_address
 
 if TYPE_CHECKING:
-    from swarm.api.http import ApiHttp
+    from swarm.client.http import ApiHttp
 
 T = TypeVar("T")
 
@@ -73,13 +73,13 @@ def _command(*examples: tuple[str, str], name: str | None = None) -> Callable[[C
 
 def open_api(url: str, key: str) -> ApiHttp:
     """Create an API client that authenticates with an operator key."""
-    from swarm.api.http import ApiHttp
+    from swarm.client.http import ApiHttp
 
     return ApiHttp(url, key, hint="check that the root is running, or pass its --url")
 
 
 def _request(api: ApiHttp, method: str, path: str, body: bytes | None = None) -> dict[str, Any]:
-    from swarm.api.http import decode_data
+    from swarm.client.http import decode_data
 
     return decode_data(api.send(method, path, body=body), dict[str, Any])
 
@@ -91,7 +91,7 @@ def _post_action(api: ApiHttp, action: str, **body: Any) -> dict[str, Any]:
 def _list(api: ApiHttp, path: str, item_type: type[T], **queries: str) -> Iterator[T]:
     import random
 
-    from swarm.api.connection import Connection
+    from swarm.client.connection import Connection
 
     connection = Connection(api, patience_s=0.0, sleep=time.sleep, clock=time.monotonic, rng=random.SystemRandom())
     return connection.paginate(path, item_type, queries)
@@ -419,7 +419,7 @@ def dashboard(api: ApiHttp) -> None:
 
 def _fetch_fingerprint(api: ApiHttp) -> str | None:
     """Return the SHA-256 digest of the root's own certificate, or None if it has none."""
-    from swarm.api.http import ApiHttp
+    from swarm.client.http import ApiHttp
     from swarm.protocol.signing import verify_settings  # slow to import
 
     settings, key_id = verify_settings(api.send("GET", "/settings"), key_id=api.key_id)

@@ -12,8 +12,8 @@ import msgspec
 
 from rendezvous.ledger.transfer.format import TEMPORARY_OMISSIONS, JobState, describe_import_pause
 from swarm.errors import ConfigurationError
-from swarm.formatting.counts import number_of
 from swarm.model import TERMINAL, JobId, Status
+from swarm.system.text.counts import number_of
 
 _CHUNK_BYTES: Final = 64 * 1024
 

@@ -16,15 +16,15 @@ from rendezvous.commands.access import confirm_access
 from rendezvous.commands.base import apply, confirm, options, print_text, read_ledger, read_money
 from rendezvous.commands.help import Group
 from rendezvous.commands.location import add_location
-from rendezvous.policy.recovery import MAX_GRACE_S
+from rendezvous.ledger.policy.recovery import MAX_GRACE_S
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import age
 
 if TYPE_CHECKING:
-    from rendezvous.money.recovery.report import Report
+    from rendezvous.ledger.money.recovery.report import Report
     from swarm.model import Address, Wei
 
 _WIDTH: Final = 79
@@ -85,7 +85,7 @@ def resume(settings: RootSettings, max_cost: str | None, yes: bool) -> None:
     exceeds a budget or an allowance. The report and the highest possible cost are shown first. Stop the original root
     before you run this.
     """
-    from rendezvous.money.recovery.report import ResumePaidWork
+    from rendezvous.ledger.money.recovery.report import ResumePaidWork
 
     max_wei = None if max_cost is None else parse_wei(max_cost)
     report = _read_report(settings)
@@ -107,7 +107,7 @@ def release(settings: RootSettings) -> None:
     The running root refunds the tasks to your balance in the contract, and closes the channels after the exit delay. A
     worker that returns later is still paid for its work.
     """
-    from rendezvous.money.recovery.report import ReleaseUnknown
+    from rendezvous.ledger.money.recovery.report import ReleaseUnknown
 
     report = _read_report(settings)
     if not report.unknown_wei:

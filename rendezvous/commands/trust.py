@@ -11,7 +11,7 @@ from rendezvous.commands.help import Group
 from rendezvous.commands.location import add_location, name_location
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.formatting.durations import age
+from swarm.system.text.durations import age
 
 
 @click.group(cls=Group)

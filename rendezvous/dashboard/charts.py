@@ -13,8 +13,8 @@ import attrs
 from rendezvous.api.throughput import STEPS, STEPS_S, ThroughputMeter
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.activity import Finished
-from swarm.formatting.forecast import RATE_WINDOW_S, Sample
 from swarm.model import Status
+from swarm.system.text.forecast import RATE_WINDOW_S, Sample
 from swarm.wire import JobView
 
 #: The number of intervals between the labels of each axis.

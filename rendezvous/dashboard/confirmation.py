@@ -14,8 +14,8 @@ import attrs
 from rendezvous.api.http.envelope import STATUS_OF, or_refusal
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, page_url
-from swarm.formatting import shell
 from swarm.model import Refusal, RefusalCode
+from swarm.system.text import shell
 
 #: An action's query parameters or form fields.
 Form = Mapping[str, str]

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from rendezvous.api.requester.calls import group_errors, list_worker_names
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.functions.api.calls import group_errors, list_worker_names
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import MAX_COUNT
-from swarm.formatting.counts import number_of
+from swarm.content.capture import NO_ROUTE
 from swarm.model import Reason, Refusal, TaskId
-from swarm.web.capture import NO_ROUTE
+from swarm.system.text.counts import number_of
 
 PAGE_SIZE: Final = 50
 MAX_SITES: Final = 12

@@ -12,7 +12,7 @@ from rendezvous.api.pages import render_join_steps
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
 from swarm.protocol.signing import JoinLink, format_join_link
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.urls import is_this_machine
 
 #: Larger invites are created with ``swarm-root invite``.
 MAX_INVITE_USES: Final = 1_000

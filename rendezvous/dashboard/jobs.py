@@ -8,27 +8,27 @@ from typing import Any, Final
 
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.preparations import describe_preparations
-from rendezvous.api.requester.calls import list_worker_names, summarize_calls
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import find_job_stalls, read_funding_stall
+from rendezvous.apps.functions.api.calls import list_worker_names, summarize_calls
 from rendezvous.dashboard.charts import build_job_chart
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.submissions import read_submission
 from rendezvous.dashboard.task_stream import build_task_stream
+from rendezvous.ledger.policy.pauses import Scope, pauses_of
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
-from rendezvous.policy.pauses import Scope, pauses_of
+from swarm.apps.crawler.jobs.crawls import format_command
+from swarm.apps.crawler.links.skips import explain
+from swarm.apps.crawler.reports.builder import MAX_JUDGED_TASKS
+from swarm.client.jobs.remedies import format_remedy
 from swarm.content.task_names import is_call_task
-from swarm.crawler.jobs.crawls import format_command
-from swarm.crawler.links.skips import explain
-from swarm.crawler.reports.builder import MAX_JUDGED_TASKS
-from swarm.formatting.forecast import Forecast
-from swarm.jobs.remedies import format_remedy
 from swarm.model import Refusal, RefusalCode
 from swarm.stored_text import read_rate_limit
+from swarm.system.text.forecast import Forecast
 from swarm.wire import JobView
 
 PAGE_SIZE: Final = 25

@@ -16,9 +16,9 @@ from rendezvous.chain.view import ChainAlertCode
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.problems import Problem, from_alerts
 from rendezvous.dashboard.rendering import sentence
+from rendezvous.ledger.money.ops import Sender
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import Sender
-from rendezvous.money.reader import MoneyReader
 from swarm.eth.amounts import format_eth
 from swarm.model import Refusal, RefusalCode, Wei
 from swarm.wire import MAX_INT

@@ -8,7 +8,7 @@ from typing import Final
 
 from rendezvous.api.operator.workers import id_of
 from rendezvous.fleet.worker import Worker
-from swarm.formatting.ids import shorten_address
+from swarm.system.text.ids import shorten_address
 
 #: An address, or a worker ID, that is not part of a URL or a longer word.
 _WORKER: Final = re.compile(r"(?<![\w/=])0x[0-9a-fA-F]{40}(?::[\w-]+)?\b")

@@ -28,8 +28,8 @@ from rendezvous.fleet.worker import Worker
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.s3 import S3Store
 from rendezvous.store.waits import read_capacity
-from swarm.formatting.counts import list_names, number_of
-from swarm.formatting.sizes import format_bytes
+from swarm.system.text.counts import list_names, number_of
+from swarm.system.text.sizes import format_bytes
 
 #: The most labels that fit around the map on a phone. Larger swarms are grouped by status.
 MAX_MARKERS: Final = 10

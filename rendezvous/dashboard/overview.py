@@ -18,9 +18,9 @@ from rendezvous.dashboard.progress import forecasts
 from rendezvous.dashboard.sites import list_active_sites
 from rendezvous.fleet.cores import Cores
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.job_queues import USAGE_DAYS
-from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, Status
 from swarm.wire import JobView
 

@@ -13,8 +13,8 @@ from rendezvous.api.stalls import WORKER_STALLED
 from rendezvous.api.versions import WORKERS_REFUSED
 from rendezvous.dashboard.page import page_url
 from rendezvous.dashboard.rendering import counted, number, sentence
+from rendezvous.ledger.policy.pauses import Pause, Scope
 from rendezvous.ledger.readers.hosts import DeadLetters
-from rendezvous.policy.pauses import Pause, Scope
 from swarm.stored_text import read_alert_job
 from swarm.wire.workers import DUPLICATE_IDENTITY, FUNCTION_FAILS
 

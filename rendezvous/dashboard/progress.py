@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import read_funding_stall
 from rendezvous.ledger.reader import LedgerReader
-from swarm.formatting.forecast import Forecast
+from swarm.system.text.forecast import Forecast
 from swarm.wire import JobView
 
 

@@ -21,10 +21,10 @@ from rendezvous.ledger.readers.hosts import MAX_COUNT
 from swarm.content.calls import describe_senders, list_functions, read_bundle
 from swarm.content.task_names import is_call_task, measure_elapsed_s, name_task, read_error
 from swarm.eth.amounts import format_eth, show_wei
-from swarm.formatting.counts import format_counts
-from swarm.formatting.durations import age, format_run_time
-from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
 from swarm.stored_text import remove_url
+from swarm.system.text.counts import format_counts
+from swarm.system.text.durations import age, format_run_time
+from swarm.system.text.ids import shorten_address, shorten_id, shorten_version
 
 if TYPE_CHECKING:
     from jinja2 import Environment

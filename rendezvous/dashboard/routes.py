@@ -11,7 +11,7 @@ from rendezvous.dashboard import (
 from rendezvous.dashboard.job_routes import JOB_ACTIONS
 from rendezvous.dashboard.operator_actions import OPERATOR_ACTIONS
 from rendezvous.dashboard.page import PageRoute
-from swarm.process.lazy import lazy_function
+from swarm.system.process.lazy import lazy_function
 
 
 def _load(handler: str) -> Callable[..., Any]:

@@ -20,7 +20,7 @@ from swarm.model import Refusal
 log = structlog.get_logger()
 
 PAGE_SIZE: Final = 50
-#: Format name in ``swarm.crawler.outputs.formats`` → label, file extension and media type.
+#: Format name in ``swarm.apps.crawler.outputs.formats`` → label, file extension and media type.
 DOWNLOAD_FORMATS: Final = {
     "csv": ("CSV", "csv", "text/csv; charset=utf-8"),
     "excel": ("CSV for Excel", "csv", "text/csv; charset=utf-16le"),

@@ -16,7 +16,7 @@ from rendezvous.dashboard.page import Page, PageRequest, PageRoute, Redirect, pa
 from rendezvous.ledger.jobs.schedules import ChangeSchedule
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, NewSchedule, ScheduleView
-from swarm.urls.canonical import host_of
+from swarm.system.net.urls import host_of
 from swarm.wire import LAST, Submission
 
 PAGE_SIZE: Final = 100

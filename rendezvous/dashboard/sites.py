@@ -10,10 +10,10 @@ from rendezvous.api.operator.rules import host_named
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
+from rendezvous.ledger.policy.pauses import Scope
+from rendezvous.ledger.policy.rate_limit import Bucket, check_host, effective_rate
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import HostStatus
-from rendezvous.policy.pauses import Scope
-from rendezvous.policy.rate_limit import Bucket, check_host, effective_rate
 from swarm.model import Refusal, RefusalCode
 
 MAX_ACTIVE_SITES: Final = 50

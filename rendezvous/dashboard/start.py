@@ -15,27 +15,27 @@ import msgspec
 from rendezvous.api.requester.submit import submit
 from rendezvous.api.requester.tasks import change_rules as change
 from rendezvous.api.resources import ApiServer
-from rendezvous.crawler.preview import Preview
+from rendezvous.apps.crawler.preview import Preview
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.dashboard.schedules import schedule_crawl
 from rendezvous.dashboard.submissions import read_submission
 from rendezvous.errors import job_not_found
+from rendezvous.ledger.policy.pauses import check_paused, pauses_of
+from rendezvous.ledger.policy.rate_limit import check_host
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.pauses import check_paused, pauses_of
-from rendezvous.policy.rate_limit import check_host
-from swarm.crawler.jobs.crawls import (
+from swarm.apps.crawler.jobs.crawls import (
     build_new_crawl,
     build_rules,
     format_command,
     normalize_start_urls,
     read_values,
 )
-from swarm.crawler.jobs.definition import JobDefinition, format_value
-from swarm.crawler.jobs.options import options_of
+from swarm.apps.crawler.jobs.definition import JobDefinition, format_value
+from swarm.apps.crawler.jobs.options import options_of
+from swarm.client.jobs.option_types import Kind, Option, Part
 from swarm.errors import MalformedInput
-from swarm.jobs.option_types import Kind, Option, Part
 from swarm.model import Refusal, RefusalCode
-from swarm.urls.canonical import host_of
+from swarm.system.net.urls import host_of
 from swarm.wire import REQUEST_DIGEST_KEY, CrawlRules, JobView, Submission, encode
 
 #: The initial and maximum number of field rows in the form.

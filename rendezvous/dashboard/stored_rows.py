@@ -19,10 +19,10 @@ import attrs
 from rendezvous.api.stored_results import read_batches, read_results
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
-from swarm.api.results import Result
+from swarm.apps.crawler.outputs.formats import FORMATS
+from swarm.apps.crawler.outputs.rows import rows_of
+from swarm.client.results import Result
 from swarm.content.steps import JOIN_KEY
-from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.rows import rows_of
 from swarm.errors import ClosedError, SwarmError
 from swarm.model import JobId, Status, TaskId
 
@@ -117,7 +117,7 @@ async def write_rows(
         ledger: Lists the job's results.
         store: Holds their content.
         job: The job's ID.
-        shape: A format name from ``swarm.crawler.outputs.formats``.
+        shape: A format name from ``swarm.apps.crawler.outputs.formats``.
         send: Sends one chunk, and returns when it can accept the next.
     """
     portal, results, output_format = _LoopPortal(), _result_batches(ledger, store, job, at=None), FORMATS[shape]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from rendezvous.ledger.reader import LedgerReader
-from swarm.jobs.limits import field_constraints
+from swarm.client.jobs.limits import field_constraints
 from swarm.model import JobId
 from swarm.wire import LAST, NewTask, Submission
 

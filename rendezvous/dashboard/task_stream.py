@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 
 from rendezvous.api.operator.workers import id_of
-from rendezvous.ledger.readers.calls import CallAttempt, Outcome
+from rendezvous.apps.functions.ledger.calls import CallAttempt, Outcome
 from swarm.wire.summaries import WorkerCalls
 
 MAX_ROWS: Final = 30

@@ -12,7 +12,7 @@ from typing import Final
 import attrs
 
 from rendezvous.fleet.worker import Worker
-from swarm.formatting.ids import shorten_address
+from swarm.system.text.ids import shorten_address
 from swarm.wire.network import (
     BOOTSTRAP,
     DHT,

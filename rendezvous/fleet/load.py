@@ -1,4 +1,4 @@
-"""The measurement of the load that workers put on this root. The rules are in ``rendezvous.policy.load``."""
+"""The measurement of the load that workers put on this root. The rules are in ``rendezvous.ledger.policy.load``."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.load import compute_report_after_s, must_postpone_claim
+from rendezvous.ledger.policy.load import compute_report_after_s, must_postpone_claim
 
 #: The period over which grants are counted. It spans several delayed polls of each worker.
 WINDOW_S: Final = 2.0

@@ -20,9 +20,9 @@ from rendezvous.fleet.load import LoadMeter
 from rendezvous.fleet.worker import Worker, WorkerState, facts_of
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
+from rendezvous.ledger.policy.egress import prefix_of
+from rendezvous.ledger.policy.eligibility import WorkerFacts, check_sender
 from rendezvous.ledger.state.live_workers import LIVE_S
-from rendezvous.policy.egress import prefix_of
-from rendezvous.policy.eligibility import WorkerFacts, check_sender
 from swarm.model import Address, TaskId
 from swarm.protocol.poll import PollRequest
 from swarm.wire import Hello, Offer, Requires

@@ -9,7 +9,7 @@ import msgspec
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
-from rendezvous.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from swarm.model import Address, RefusalCode, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
 from swarm.wire import Hello, Response, encode

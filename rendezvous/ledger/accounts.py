@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from rendezvous.ledger.code_senders import DenyCode, deny_code
+from rendezvous.apps.functions.ledger.code_senders import DenyCode, deny_code
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import Admit, EndLogin, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
 from rendezvous.ledger.models.base import WorkerRef
@@ -17,8 +17,8 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.suspension import check_invite
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.trust import delete_trust, redeem_trusted_invite, trust_local_worker
-from swarm.formatting.counts import number_of
 from swarm.model import Actor, Address, Refusal, RefusalCode, Role
+from swarm.system.text.counts import number_of
 from swarm.wire import encode
 
 #: Stored in ``challenges`` in place of a worker's address for dashboard login links.

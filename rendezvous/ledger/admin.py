@@ -26,6 +26,8 @@ from rendezvous.ledger.models.admin_ops import (
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, Replay, TaskOutcome
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
+from rendezvous.ledger.policy.pauses import Scope
+from rendezvous.ledger.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
@@ -37,8 +39,6 @@ from rendezvous.ledger.tasks.quarantine import requeue_held
 from rendezvous.ledger.tasks.replay import replay_task
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from rendezvous.ledger.tasks.unstarted import StartCheck
-from rendezvous.policy.pauses import Scope
-from rendezvous.policy.quarantine import CLEAN, check_record, clear_quarantine, start_quarantine
 from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
 
 #: The number of task IDs listed in one audit log entry. Each task's history also records the action.

@@ -18,10 +18,13 @@ import attrs
 import structlog
 from msgspec.structs import replace
 
+from rendezvous.apps.crawler.ledger.cookies import SaveCookies, prefetch_cookies, save_cookies
+from rendezvous.apps.crawler.ledger.request_options import HoldsProxy, holds_proxy
+from rendezvous.apps.crawler.ledger.robots import SaveRobots, save_robots
+from rendezvous.apps.functions.ledger import code_senders
 from rendezvous.ledger import (
     accounts,
     admin,
-    code_senders,
     core_limits,
     credit,
     new_start,
@@ -39,7 +42,7 @@ from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
-from rendezvous.ledger.robots import SaveRobots, save_robots
+from rendezvous.ledger.policy.leases import REARM_S
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state import storage_limits
 from rendezvous.ledger.state.live_workers import LiveWorkers
@@ -48,18 +51,15 @@ from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens,
 from rendezvous.ledger.state.transaction import Transaction, load_money
 from rendezvous.ledger.tasks import archive
 from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
-from rendezvous.ledger.tasks.cookies import SaveCookies, prefetch_cookies, save_cookies
 from rendezvous.ledger.tasks.offers import ChooseOffers, choose_offers
 from rendezvous.ledger.tasks.report import process_reports
-from rendezvous.ledger.tasks.request_options import HoldsProxy, holds_proxy
 from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
-from rendezvous.policy.leases import REARM_S
 from swarm.errors import LedgerUnavailable
 from swarm.model import CRAWL_KIND, TERMINAL, TaskId
-from swarm.process.lazy import lazy_function
+from swarm.system.process.lazy import lazy_function
 
 if TYPE_CHECKING:
-    from rendezvous.ledger.crawler.frontier.pages import Page
+    from rendezvous.apps.crawler.ledger.frontier.pages import Page
     from rendezvous.ledger.db.engine import LedgerEngine
 
 log = structlog.get_logger()
@@ -119,9 +119,9 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     ops.SaveWorkerStatus: accounts.save_worker_statuses,
     ops.KeepSigningKey: accounts.save_signing_key,
     SaveCookies: save_cookies,
-    "RequestSession": lazy_function("rendezvous.ledger.crawler.logins:request_session"),
-    "PaceLogin": lazy_function("rendezvous.ledger.crawler.logins:pace_login"),
-    "FinishLogin": lazy_function("rendezvous.ledger.crawler.logins:finish_login"),
+    "RequestSession": lazy_function("rendezvous.apps.crawler.ledger.logins:request_session"),
+    "PaceLogin": lazy_function("rendezvous.apps.crawler.ledger.logins:pace_login"),
+    "FinishLogin": lazy_function("rendezvous.apps.crawler.ledger.logins:finish_login"),
     SaveRobots: save_robots,
     HoldsProxy: holds_proxy,
     ops.SetHostPace: _set_rate_limit,
@@ -143,7 +143,7 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     open_jobs.RecordHeartbeat: open_jobs.record_heartbeat,
     open_jobs.CloseAbandonedJobs: open_jobs.close_abandoned_jobs,
     inputs.AddInputBlocks: inputs.add_input_blocks,
-    ops.ChangeRules: lazy_function("rendezvous.ledger.crawler.operations:change_rules"),
+    ops.ChangeRules: lazy_function("rendezvous.apps.crawler.ledger.operations:change_rules"),
     schedules.AddSchedule: schedules.add,
     schedules.ChangeSchedule: schedules.change,
     schedules.PutPart: schedules.put_part,
@@ -178,11 +178,11 @@ HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
     ops.ArchiveTasks: archive.archive_tasks,
     ops.ClearLanes: archive.delete_empty_queues,
     progress.SampleJobs: progress.sample,
-    "KeepFields": lazy_function("rendezvous.ledger.crawler.field_stats:save_fields"),
-    "SaveReview": lazy_function("rendezvous.ledger.crawler.reviews:save_review"),
-    "SaveRepairedResults": lazy_function("rendezvous.ledger.crawler.repairs:save_repaired_results"),
-    "FinishRepair": lazy_function("rendezvous.ledger.crawler.repairs:finish_repair"),
-    "EndWarnings": lazy_function("rendezvous.ledger.crawler.field_stats:end_warnings"),
+    "KeepFields": lazy_function("rendezvous.apps.crawler.ledger.field_stats:save_fields"),
+    "SaveReview": lazy_function("rendezvous.apps.crawler.ledger.reviews:save_review"),
+    "SaveRepairedResults": lazy_function("rendezvous.apps.crawler.ledger.repairs:save_repaired_results"),
+    "FinishRepair": lazy_function("rendezvous.apps.crawler.ledger.repairs:finish_repair"),
+    "EndWarnings": lazy_function("rendezvous.apps.crawler.ledger.field_stats:end_warnings"),
 }
 _BATCHED: Final = (ops.Submit, schedules.StartRun, ops.ProcessPoll, ops.SaveWorkerStatus)
 _ORDER: Final = {kind: index for index, kind in enumerate(HANDLERS)}
@@ -255,7 +255,7 @@ class LedgerCore:
             # Reads can see commits that are not durable yet. If a crash undoes them, it also ends this connection.
             self._connection.connect()
             if follows := list_follows(ops):
-                from rendezvous.ledger.crawler.frontier.pages import prepare_pages
+                from rendezvous.apps.crawler.ledger.frontier.pages import prepare_pages
 
                 self._prepared = prepare_pages(self._connection, follows)
             self._open_counters = self._connection.begin()
@@ -319,7 +319,7 @@ class LedgerCore:
         before = self._check_history(tx)
         results = _dispatch(tx, ops, iter(self._follow_links(tx, list_follows(ops))))
         if any(event.kind == CRAWL_KIND for event in tx.events):
-            from rendezvous.ledger.crawler.operations import release_waiting_links
+            from rendezvous.apps.crawler.ledger.operations import release_waiting_links
 
             release_waiting_links(tx)
         tx.write()
@@ -342,8 +342,8 @@ class LedgerCore:
         prepared, self._prepared = self._prepared, []
         if not follows:
             return []
-        from rendezvous.ledger.crawler.frontier.pages import prepare_pages
-        from rendezvous.ledger.crawler.operations import visit_pages
+        from rendezvous.apps.crawler.ledger.frontier.pages import prepare_pages
+        from rendezvous.apps.crawler.ledger.operations import visit_pages
 
         return visit_pages(tx, prepared + prepare_pages(tx.db, follows[len(prepared) :]))
 

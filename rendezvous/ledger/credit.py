@@ -14,7 +14,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.formatting.names import fold_name
+from swarm.system.text.names import fold_name
 from swarm.wire.credit import CreditView
 
 _SET_NAME: Final = Sql("UPDATE workers SET credit_name = :name WHERE n = :n")

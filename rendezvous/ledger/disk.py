@@ -19,9 +19,9 @@ import structlog
 
 from rendezvous.ledger.db.engine import checkpoint, find_sqlite_file
 from swarm.errors import LedgerUnavailable
-from swarm.formatting.sizes import format_bytes
-from swarm.storage.blocks import Capacity, measure_usable_space
-from swarm.storage.disk_full import is_out_of_space
+from swarm.ipfs.blocks import Capacity, measure_usable_space
+from swarm.system.files.disk_full import is_out_of_space
+from swarm.system.text.sizes import format_bytes
 
 log = structlog.get_logger()
 

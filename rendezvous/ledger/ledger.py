@@ -52,13 +52,13 @@ from rendezvous.ledger.models.ops import (
     Sweep,
     TaskOutcome,
 )
+from rendezvous.ledger.policy.privacy import StoreAccess
+from rendezvous.ledger.policy.programs import LocalPrograms
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from rendezvous.ledger.timeline import Mark
-from rendezvous.policy.privacy import StoreAccess
-from rendezvous.policy.programs import LocalPrograms
 from swarm.errors import ClosedError, LedgerUnavailable
 from swarm.model import Status
 

@@ -1,7 +1,7 @@
 """Stored samples of job progress, so that every root can estimate rates and finish times, even after a restart.
 
 A sample has a time and the numbers of total, finished and failed tasks. Older samples are thinned out
-(``swarm.formatting.forecast.sample_to_evict``). Polls never write samples: ``rendezvous.ledger.sampler`` requests them
+(``swarm.system.text.forecast.sample_to_evict``). Polls never write samples: ``rendezvous.ledger.sampler`` requests them
 periodically.
 """
 
@@ -13,8 +13,8 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
 from rendezvous.ledger.readers.jobs import STEP_S
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.formatting.forecast import sample_to_evict
 from swarm.model import JobId
+from swarm.system.text.forecast import sample_to_evict
 
 COUNTS: Final = Sql("""
     SELECT jobs.n, sum(tasks), sum(CASE WHEN status IN ('completed', 'failed', 'cancelled') THEN tasks ELSE 0 END),

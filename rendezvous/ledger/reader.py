@@ -10,12 +10,16 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from rendezvous.apps.crawler.ledger.robots import RobotsReader
+from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.ledger.credit import CreditReader
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.jobs.inputs import InputReader
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.pauses import Pause, Scope
+from rendezvous.ledger.policy.rate_limit import FOREVER, compute_wait_s
 from rendezvous.ledger.readers.activity import ActivityReader
-from rendezvous.ledger.readers.calls import CallReader
 from rendezvous.ledger.readers.completions import CompletionReader
 from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
@@ -24,15 +28,11 @@ from rendezvous.ledger.readers.results import ResultReader
 from rendezvous.ledger.readers.rules import RuleReader
 from rendezvous.ledger.readers.tasks import TaskReader
 from rendezvous.ledger.readers.workers import WorkerReader
-from rendezvous.ledger.robots import RobotsReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.space import SpaceReader
 from rendezvous.ledger.state.hosts import bucket_of
 from rendezvous.ledger.state.storage_limits import StorageReader
 from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.pauses import Pause, Scope
-from rendezvous.policy.rate_limit import FOREVER, compute_wait_s
 from swarm.model import Refusal, TaskId
 
 if TYPE_CHECKING:

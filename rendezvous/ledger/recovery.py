@@ -6,7 +6,7 @@ hands out work again:
 1. Each returning worker sends a *statement* of the results that it kept and the rewards that it earned. Those tasks
    are reserved for it (``tasks.reservations``).
 2. All work waits for a *grace period*, which starts when the first worker returns.
-3. Paid work waits until every payment is accounted for, or the operator resumes it (``rendezvous.money.recovery``).
+3. Paid work waits until every payment is accounted for, or the operator resumes it (``ledger.money.recovery``).
 4. New work, existing keys and invites wait until the operator confirms them (``suspension``).
 """
 

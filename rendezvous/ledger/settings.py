@@ -7,16 +7,16 @@ from collections.abc import Mapping
 import attrs
 
 from rendezvous.ledger.disk import LedgerDisk
-from rendezvous.policy.budget import NEWCOMER_BUDGET
-from rendezvous.policy.leases import FIRST_LEASE_S
-from rendezvous.policy.order import TIER_SHARES
-from rendezvous.policy.privacy import StoreAccess
-from rendezvous.policy.programs import LocalPrograms
-from rendezvous.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
-from rendezvous.policy.recovery import RecoveryWaits
-from rendezvous.policy.retry import RetryRules
-from swarm.formatting.hours import Hours
+from rendezvous.ledger.policy.budget import NEWCOMER_BUDGET
+from rendezvous.ledger.policy.leases import FIRST_LEASE_S
+from rendezvous.ledger.policy.order import TIER_SHARES
+from rendezvous.ledger.policy.privacy import StoreAccess
+from rendezvous.ledger.policy.programs import LocalPrograms
+from rendezvous.ledger.policy.rate_limit import HOST_BURST, HOST_RATE_PER_S
+from rendezvous.ledger.policy.recovery import RecoveryWaits
+from rendezvous.ledger.policy.retry import RetryRules
 from swarm.model import Address
+from swarm.system.text.hours import Hours
 
 DAY_S = 86_400.0
 

@@ -10,8 +10,8 @@ from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.pauses import Scope
 from swarm.model import Address, JobId, TaskId
 
 #: The ``who`` of these pauses.

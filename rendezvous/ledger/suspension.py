@@ -15,9 +15,9 @@ from typing import Final
 from rendezvous.ledger.db.counters import SUSPENDED_BEFORE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
+from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.eligibility import Requirements
 from swarm.content.calls import CODE_KIND
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import LOGIN_LABEL, REQUESTS_LABEL

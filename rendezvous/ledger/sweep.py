@@ -8,20 +8,20 @@ from __future__ import annotations
 
 from typing import Final
 
+from rendezvous.apps.crawler.ledger.request_options import delete_finished_secrets
+from rendezvous.apps.functions.ledger.code_senders import fail_denied_tasks
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.cluster.timekeeper import confirmed_time
-from rendezvous.ledger.code_senders import fail_denied_tasks
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.policy.affinity import SESSION_IDLE_S
+from rendezvous.ledger.policy.faults import SCOPE_SEPARATOR
+from rendezvous.ledger.policy.leases import MAX_SAMPLES, REARM_S, RESTORED_REARM_S
+from rendezvous.ledger.policy.spot_checks import WINDOW_S
 from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import expire, expire_lease, reconsider_passed_over
 from rendezvous.ledger.tasks.renewals import restart_call_leases
-from rendezvous.ledger.tasks.request_options import delete_finished_secrets
-from rendezvous.policy.affinity import SESSION_IDLE_S
-from rendezvous.policy.faults import SCOPE_SEPARATOR
-from rendezvous.policy.leases import MAX_SAMPLES, REARM_S, RESTORED_REARM_S
-from rendezvous.policy.spot_checks import WINDOW_S
 from swarm.content.calls import KIND_PREFIX
 from swarm.model import Actor, Status, Transition
 
@@ -118,7 +118,7 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
     tx.write()
     delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
     if tx.db.rows(INCREMENTAL_CRAWL):
-        from rendezvous.ledger.crawler.operations import revisit_previous_pages
+        from rendezvous.apps.crawler.ledger.operations import revisit_previous_pages
 
         has_more = revisit_previous_pages(tx) or has_more
     confirmed = confirmed_time(tx)

@@ -21,7 +21,7 @@ import trio
 from swarm.errors import ClosedError, ConfigurationError
 from swarm.model import Cid
 from swarm.peer.config import PeerConfig
-from swarm.process.logs import quieten_libraries
+from swarm.system.process.logs import quieten_libraries
 
 if TYPE_CHECKING:
     from swarm.peer.node import Peer

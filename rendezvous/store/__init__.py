@@ -14,7 +14,7 @@ from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.kubo import open_kubo_store
 from rendezvous.store.port import Inline, RootStore, nothing_inline
 from swarm.errors import ConfigurationError
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
 
 
 @asynccontextmanager

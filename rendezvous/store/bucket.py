@@ -11,9 +11,9 @@ from contextlib import contextmanager, nullcontext
 from typing import Final
 
 from swarm.errors import ConfigurationError, IpfsUnreachable
-from swarm.process.extras import install_hint
-from swarm.storage.pack_index import batched
-from swarm.storage.packs import Span, format_pack_name, parse_pack_name
+from swarm.ipfs.pack_index import batched
+from swarm.ipfs.packs import Span, format_pack_name, parse_pack_name
+from swarm.system.process.extras import install_hint
 
 PARALLEL_READS: Final = 16
 #: Two attempts must end before a worker gives up on its upload, after 30 s.

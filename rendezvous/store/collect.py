@@ -29,13 +29,13 @@ from rendezvous.store.configured import open_configured_store
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.port import RootStore
 from rendezvous.store.s3 import has_blocks
-from swarm.content.cid import is_raw
 from swarm.content.manifest import decode_manifest
-from swarm.content.walk import MissingWalk
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import is_raw
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S
+from swarm.ipfs.walk import MissingWalk
 from swarm.model import Cid
-from swarm.storage.blocks import BlockStore
-from swarm.storage.pack_store import ABANDONED_AFTER_S
 from swarm.wire import MAX_MANIFEST_BYTES
 
 log = structlog.get_logger()

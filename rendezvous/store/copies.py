@@ -19,11 +19,11 @@ import structlog
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.store.port import RootStore
-from swarm.content.cid import verify_block
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
+from swarm.ipfs.cid import verify_block
 from swarm.model import Transition
-from swarm.net.backoff import backoff
 from swarm.protocol.identity import read_private, write_private
+from swarm.system.net.backoff import backoff
 
 log = structlog.get_logger()
 

@@ -8,12 +8,12 @@ from typing import Final, ParamSpec, TypeVar
 
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
 from rendezvous.store.recent_blocks import RecentBlocks
-from swarm.content.cid import verify_block
-from swarm.content.frames import CompressedBlock, decompress
 from swarm.errors import MalformedInput
+from swarm.ipfs.blocks import BlockStore, Capacity, FileStore
+from swarm.ipfs.cid import verify_block
+from swarm.ipfs.frames import CompressedBlock, decompress
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S
 from swarm.model import Cid
-from swarm.storage.blocks import BlockStore, Capacity, FileStore
-from swarm.storage.pack_store import ABANDONED_AFTER_S
 
 #: Smaller frames are mostly pages, which are seldom read at once.
 _MIN_RECENT_BYTES: Final = 128 * 1024

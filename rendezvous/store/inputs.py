@@ -30,9 +30,9 @@ from rendezvous.store.port import RootStore
 from rendezvous.store.private_blocks import PrivateBlocks, TransientBlocks
 from rendezvous.store.recent_blocks import RecentBlocks
 from rendezvous.store.space import has_room
-from swarm.content.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
-from swarm.content.frames import CompressedBlock, wrap
 from swarm.errors import MalformedInput, StoreFull
+from swarm.ipfs.cid import LEAF_BYTES, is_raw, links, raw_cid, verify_block
+from swarm.ipfs.frames import CompressedBlock, wrap
 from swarm.model import Cid, JobId, Refusal, RefusalCode
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 

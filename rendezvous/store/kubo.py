@@ -14,20 +14,20 @@ import msgspec
 import structlog
 
 from rendezvous.http_client import open_session
-from rendezvous.policy.privacy import StoreAccess
+from rendezvous.ledger.policy.privacy import StoreAccess
 from rendezvous.store.kubo_access import check_access, watch_access
 from rendezvous.store.kubo_batch import Batch
 from rendezvous.store.kubo_client import KuboClient
 from rendezvous.store.kubo_sweep import REMOVE_TIMEOUT_S, sweep_pins
 from rendezvous.store.port import Content, Inline, RootStore, nothing_inline
-from swarm.content.cid import is_raw, parse_cid, verify_block
-from swarm.content.walk import MissingWalk
 from swarm.errors import ContentMismatch, IpfsUnreachable, StoreFull
+from swarm.ipfs.blocks import Capacity
+from swarm.ipfs.cid import is_raw, parse_cid, verify_block
+from swarm.ipfs.kubo_rpc import import_batches, parse_rpc_address
+from swarm.ipfs.pack_index import batched
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S, check_block
+from swarm.ipfs.walk import MissingWalk
 from swarm.model import Cid
-from swarm.storage.blocks import Capacity
-from swarm.storage.kubo_rpc import import_batches, parse_rpc_address
-from swarm.storage.pack_index import batched
-from swarm.storage.pack_store import ABANDONED_AFTER_S, check_block
 
 log = structlog.get_logger()
 

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from rendezvous.policy.privacy import STORE_HINT, StoreAccess
+from rendezvous.ledger.policy.privacy import STORE_HINT, StoreAccess
 from rendezvous.store.kubo_client import KuboClient, KuboError
 from swarm.errors import IpfsUnreachable, StoreFull
 

@@ -14,7 +14,8 @@ import secrets
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from swarm.content.cid import (
+from swarm.errors import MalformedInput
+from swarm.ipfs.cid import (
     LINK_HASH,
     LINK_NAME,
     LINK_TOTAL,
@@ -25,8 +26,7 @@ from swarm.content.cid import (
     format_cid,
     parse_cid,
 )
-from swarm.content.protobuf import encode_field, read_fields
-from swarm.errors import MalformedInput
+from swarm.ipfs.protobuf import encode_field, read_fields
 from swarm.model import Cid
 
 LABEL: Final = re.compile(rb"task-swarm/batch/([0-9]+\.[0-9]+)/[0-9a-f]{32}(?:/(.+))?")

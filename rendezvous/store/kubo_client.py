@@ -12,12 +12,12 @@ import aiohttp
 import orjson
 
 from rendezvous.store.kubo_batch import Batch, encode_batch, to_raw_cid
-from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import MAX_BLOCK_BYTES, dag_pb_cid, parse_cid
 from swarm.errors import IpfsUnreachable, StoreFull
+from swarm.ipfs.car import CAR_TYPE, encode_car
+from swarm.ipfs.cid import MAX_BLOCK_BYTES, dag_pb_cid, parse_cid
+from swarm.ipfs.kubo_rpc import is_disk_full, is_not_found
 from swarm.model import Cid
-from swarm.net.error_text import reason_of
-from swarm.storage.kubo_rpc import is_disk_full, is_not_found
+from swarm.system.net.error_text import reason_of
 
 #: Blocks per ``cat``. This keeps the URL below the 8 KiB that reverse proxies accept.
 MAX_READ_BLOCKS: Final = 64

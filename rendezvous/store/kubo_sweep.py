@@ -19,8 +19,8 @@ import structlog
 
 from rendezvous.store.kubo_batch import Batch, decode_batch, to_raw_cid
 from rendezvous.store.kubo_client import KuboClient
-from swarm.content.cid import dag_pb_cid, is_raw
 from swarm.errors import ConfigurationError
+from swarm.ipfs.cid import dag_pb_cid, is_raw
 from swarm.model import Cid
 
 log = structlog.get_logger()

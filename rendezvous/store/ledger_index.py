@@ -17,9 +17,9 @@ from sqlalchemy.exc import SQLAlchemyError
 from rendezvous.ledger.db.engine import open_reading_engine
 from rendezvous.ledger.db.errors import unavailable
 from swarm.errors import ClosedError
-from swarm.storage.index_file import BUSY_TIMEOUT_S, SqliteDatabase
-from swarm.storage.pack_index import Database, Query
-from swarm.storage.sqlite_file import connect_durably
+from swarm.ipfs.index_file import BUSY_TIMEOUT_S, SqliteDatabase
+from swarm.ipfs.pack_index import Database, Query
+from swarm.system.files.sqlite_file import connect_durably
 
 #: Deadlocks and foreign key violations, which a race with another root can cause.
 _RETRIED_STATES: Final = frozenset({"40P01", "23503"})

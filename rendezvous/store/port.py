@@ -13,13 +13,13 @@ from collections.abc import Awaitable, Callable, Collection, Container, Iterator
 from pathlib import Path
 from typing import ClassVar, TypeVar
 
-from swarm.content.frames import CompressedBlock, decompress
-from swarm.content.walk import FileWalk
 from swarm.errors import StoreFull
+from swarm.ipfs.blocks import Capacity
+from swarm.ipfs.frames import CompressedBlock, decompress
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S
+from swarm.ipfs.packs import PACK_BYTES
+from swarm.ipfs.walk import FileWalk
 from swarm.model import Cid
-from swarm.storage.blocks import Capacity
-from swarm.storage.pack_store import ABANDONED_AFTER_S
-from swarm.storage.packs import PACK_BYTES
 
 #: A callback that looks up small manifests and records in the ledger.
 Inline = Callable[[Collection[Cid]], Awaitable[Mapping[Cid, bytes]]]

@@ -14,11 +14,11 @@ from collections.abc import Collection, Iterator
 from pathlib import Path
 from typing import IO, Final
 
-from swarm.content.frames import CompressedBlock, decompress, wrap
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.frames import CompressedBlock, decompress, wrap
 from swarm.model import Cid
-from swarm.process.retention import KEPT_S
-from swarm.storage.blocks import BlockStore
+from swarm.system.process.retention import KEPT_S
 
 
 class TransientBlocks:

@@ -12,9 +12,9 @@ import structlog
 
 from rendezvous.store.port import RootStore
 from rendezvous.store.waits import limit_wait, start_in_background
-from swarm.content.frames import CompressedBlock, declared_size, decompress
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
+from swarm.ipfs.frames import CompressedBlock, declared_size, decompress
 from swarm.model import Cid
 from swarm.wire import MAX_SLOTS
 

@@ -7,7 +7,7 @@ from typing import Final
 
 from cachetools import Cache
 
-from swarm.content.cid import LEAF_BYTES
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Cid
 
 MAX_RECENT_BYTES: Final = 32 * LEAF_BYTES

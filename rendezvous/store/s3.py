@@ -24,10 +24,10 @@ from rendezvous.store.bucket import Bucket, BucketUnreachable
 from rendezvous.store.directory import PackedStore
 from rendezvous.store.port import Inline, nothing_inline
 from swarm.errors import ConfigurationError
+from swarm.ipfs.blocks import COPY_BLOCKS, BlockStore, FileStore
+from swarm.ipfs.pack_index import Database, PackIndex, batched
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S
 from swarm.model import Cid
-from swarm.storage.blocks import COPY_BLOCKS, BlockStore, FileStore
-from swarm.storage.pack_index import Database, PackIndex, batched
-from swarm.storage.pack_store import ABANDONED_AFTER_S
 
 log = structlog.get_logger()
 

@@ -20,14 +20,14 @@ from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.disk import MAX_HEADROOM_BYTES, compute_headroom
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import Resume
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.space import THE_STORE, PauseForSpace, SpacePause
-from rendezvous.policy.pauses import Scope
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
-from swarm.formatting.sizes import format_bytes
+from swarm.ipfs.blocks import Capacity
 from swarm.model import TERMINAL, Address, JobId, Refusal, RefusalCode, TaskId
-from swarm.storage.blocks import Capacity
+from swarm.system.text.sizes import format_bytes
 from swarm.wire.jobs import Reservation
 
 log = structlog.get_logger()

@@ -15,7 +15,7 @@ from cachetools import TTLCache
 
 from rendezvous.store.port import RootStore
 from swarm.errors import IpfsUnreachable
-from swarm.storage.blocks import Capacity
+from swarm.ipfs.blocks import Capacity
 
 _Key = TypeVar("_Key", bound=Hashable)
 _Item = TypeVar("_Item")

@@ -15,8 +15,8 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, PreparedTask, ProcessPoll, Submit
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.eligibility import WorkerFacts
 from swarm.wire import Requires
 
 NOTHING = Requires()

@@ -21,17 +21,17 @@ import trio
 
 import swarm
 from scripts.bench.page_site import filler_text, page
-from swarm.api.client import ApiClient, open_api_client
-from swarm.content.bundle import encode_bundles
-from swarm.content.cid import raw_cid
-from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.content.outlinks import Outlinks
 from swarm.errors import ApiUnreachable, IpfsUnreachable
+from swarm.ipfs.bundle import encode_bundles
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.frames import CompressedBlock, compress
 from swarm.protocol.identity import load_identity
 from swarm.protocol.poll import Done, Grant, Stats
 from swarm.protocol.signing import parse_join_link
 from swarm.wire import Hello, encode
+from swarm.worker.api.client import ApiClient, open_api_client
 from swarm.worker.dispatch import UPLOAD_LEAD_S
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict

@@ -34,15 +34,15 @@ from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
 from scripts.dev.findings_page import findings
 from scripts.dev.obstacles_page import obstacles
+from swarm.apps.crawler.links import skips
 from swarm.cli.commands import cli as swarm_cli
 from swarm.cli.worker.money import redeem, release, wallet, withdraw
 from swarm.cli.worker.pause import pause, resume
 from swarm.cli.worker.program import install_service, remove_service
 from swarm.cli.worker.program import worker as worker_cli
 from swarm.cli.worker.status import status as worker_status
-from swarm.crawler.links import skips
 from swarm.model import RETRYABLE_REASONS, TRANSITIONS, Reason, RefusalCode
-from swarm.process.settings import ENVIRONMENT_PREFIX, Declared, declared
+from swarm.system.process.settings import ENVIRONMENT_PREFIX, Declared, declared
 from swarm.wire import CrawlRules
 from swarm.worker import metrics as worker_metrics
 from swarm.worker.settings import WorkerSettings

@@ -6,8 +6,8 @@ import html
 from collections.abc import Iterator
 from string import Formatter
 
-from swarm.crawler.reports import catalog
-from swarm.formatting.counts import number_of
+from swarm.apps.crawler.reports import catalog
+from swarm.system.text.counts import number_of
 
 INTRODUCTION = """# Findings
 

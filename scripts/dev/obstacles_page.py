@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarm.dropin import reasons
-from swarm.dropin.reasons import Obstacle
-from swarm.pool.notices import _TEXTS
+from swarm.apps.functions.pool.notices import _TEXTS
+from swarm.apps.programs import reasons
+from swarm.apps.programs.reasons import Obstacle
 
 
 def obstacles() -> Iterator[str]:

@@ -20,7 +20,7 @@ import attrs
 
 from harness.checkout import list_project_files
 from harness.services.catalogue import SERVICES, add_server_directories
-from swarm.process.platform import count_cores
+from swarm.system.process.platform import count_cores
 
 CORES: Final = count_cores()
 #: Far above the threshold for ``slow``, because a cheap test occasionally measures over a second.
@@ -43,8 +43,8 @@ CI_CHECKS: Final = {
     "contract": "scripts/contract/test",
     "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
     "drop-ins on Python 3.13": (
-        f"scripts/dev/newest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/dropin"
-        " --ignore=tests/swarm/dropin/files --ignore=tests/swarm/dropin/hosts"
+        f"scripts/dev/newest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
+        " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
         " tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete"
     ),
     "8 simulated swarms": "scripts/checks/simulate 8 --jobs 1",

@@ -37,17 +37,17 @@ from demo_chain import REWARD_WEI, ChainError, DemoChain, find_node, is_node_up,
 from demo_kubo import api_address, create_repository, find_kubo
 
 from rendezvous.api.operator.workers import WorkerView
-from swarm.api.credentials import read_membership
+from swarm.apps.functions.worker.sandbox import Sandbox
 from swarm.client import Client, Result
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.formatting.ids import shorten_address
 from swarm.model import TERMINAL, RefusalCode, Status
-from swarm.process.extras import explain_missing_libp2p
-from swarm.process.retention import delete_tree
 from swarm.protocol.receipts import check_receipt
+from swarm.system.process.extras import explain_missing_libp2p
+from swarm.system.process.retention import delete_tree
+from swarm.system.text.ids import shorten_address
 from swarm.wire import NewTask, TaskView
-from swarm.worker.code.sandbox import Sandbox
+from swarm.worker.api.credentials import read_membership
 
 T = TypeVar("T")
 

@@ -11,9 +11,9 @@ from rendezvous.fleet.worker import NetworkStatus
 from swarm.cli.worker.display import FOUND_BY
 from swarm.eth.amounts import format_eth
 from swarm.eth.descriptions import describe_step
-from swarm.formatting.counts import list_names, number_of
-from swarm.formatting.ids import shorten_address, shorten_id
 from swarm.model import Address, Wei
+from swarm.system.text.counts import list_names, number_of
+from swarm.system.text.ids import shorten_address, shorten_id
 from swarm.wire import TaskView
 from swarm.wire.network import INBOUND
 

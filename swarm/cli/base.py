@@ -15,10 +15,10 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.api.login import has_login, uses_saved_login
-from swarm.api.profile import read_profile, roots_path
 from swarm.cli.flags import add_flags
 from swarm.cli.help import COMMAND_SECTIONS, COMMON_OPTIONS
+from swarm.client.login import has_login, uses_saved_login
+from swarm.client.profile import read_profile, roots_path
 from swarm.errors import (
     ApiError,
     ApiUnreachable,
@@ -28,13 +28,13 @@ from swarm.errors import (
     SwarmError,
     UnreachableError,
 )
-from swarm.formatting.terminal import fit
 from swarm.model import INVALID_KEY_CODES, RefusalCode
-from swarm.process.command_line import EXIT_USAGE, Command, SectionedGroup
-from swarm.process.command_line import run as run_program
+from swarm.system.process.command_line import EXIT_USAGE, Command, SectionedGroup
+from swarm.system.process.command_line import run as run_program
+from swarm.system.text.terminal import fit
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 #: The root rejected the request, or some of the requested data is unavailable.
 EXIT_REFUSED: Final = 1
@@ -106,7 +106,7 @@ class LazyGroup(SectionedGroup):
 
 
 def _is_python_command(name: str) -> bool:
-    from swarm.dropin.launcher.commands import locate_command, read_command
+    from swarm.apps.programs.launcher.commands import locate_command, read_command
 
     with contextlib.suppress(ConfigurationError, OSError):
         return (path := locate_command(name)) is not None and bool(read_command(path))
@@ -172,10 +172,10 @@ def connect(*, timeout_s: float = 30.0) -> Client:
     Raises:
         ConfigurationError: The user is not logged in and has never run a local crawl.
     """
-    from swarm.client import Client
+    from swarm.client.client import Client
 
     if not is_logged_in():
-        from swarm.local import LocalSettings, local_swarm_exists, open_local
+        from swarm.client.local import LocalSettings, local_swarm_exists, open_local
 
         if local_swarm_exists(os.environ):
             return open_local(LocalSettings(), os.environ)

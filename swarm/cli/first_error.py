@@ -11,12 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from swarm.content.task_names import name_any_task
 from swarm.errors import SwarmError
-from swarm.formatting.terminal import escape_line, fit
 from swarm.model import Reason, Status
 from swarm.stored_text import split_traceback
+from swarm.system.text.terminal import escape_line, fit
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire import JobView, TaskView
 
 #: A bug affects many tasks, so a small sample finds it.

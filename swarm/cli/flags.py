@@ -1,4 +1,4 @@
-"""Command-line flags, generated from the declarations in ``swarm.crawler.jobs.options``."""
+"""Command-line flags, generated from the declarations in ``swarm.apps.crawler.jobs.options``."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Any, Final
 
 import click
 
-from swarm.crawler.jobs.options import OPTIONS
-from swarm.jobs.option_types import Kind, Option
-from swarm.process.command_line import Decorated
+from swarm.apps.crawler.jobs.options import OPTIONS
+from swarm.client.jobs.option_types import Kind, Option
+from swarm.system.process.command_line import Decorated
 
 _TYPES: Final = {Kind.INTEGER: click.INT, Kind.NUMBER: click.FLOAT, Kind.SWITCH: click.BOOL}
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarm.crawler.jobs.options import SECTIONS
-from swarm.process.command_line import HelpSections
+from swarm.apps.crawler.jobs.options import SECTIONS
+from swarm.system.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
     "Programs": ("python", "hosts"),

@@ -9,17 +9,17 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
-from swarm.api.profile import read_profile
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.options import OPTIONS, options_of
 from swarm.cli.base import connect, is_logged_in
 from swarm.cli.flags import add_flags
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, options_of
+from swarm.client.jobs.option_types import Part
+from swarm.client.profile import read_profile
 from swarm.errors import ConfigurationError
-from swarm.formatting import shell
-from swarm.jobs.option_types import Part
+from swarm.system.text import shell
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 
@@ -52,7 +52,7 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
     if is_logged_in():
         refuse_local_settings(local_settings)
         return connect()
-    from swarm.local import LocalSettings, open_local
+    from swarm.client.local import LocalSettings, open_local
 
     warn_of_ignored_proxy()
     render = _has_browser() if render is None else render
@@ -66,7 +66,7 @@ def open_swarm(local_settings: Mapping[str, Any], *, render: bool | None = False
 
 def keeps_running(client: Client, job: str) -> bool:
     """Return whether a job continues after this command has ended."""
-    from swarm.local import LocalClient
+    from swarm.client.local import LocalClient
 
     return is_logged_in() or (isinstance(client, LocalClient) and client.only_follows(job))
 
@@ -87,7 +87,7 @@ def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None
 
 
 def _has_browser() -> bool:
-    from swarm.process.browser import find_browser
+    from swarm.apps.crawler.browser.discovery import find_browser
 
     try:
         find_browser(os.environ.get("SWARM_BROWSER"))
@@ -98,7 +98,7 @@ def _has_browser() -> bool:
 
 def warn_of_ignored_proxy() -> None:
     """Warn if requests from this machine bypass a proxy that the environment names."""
-    from swarm.net.proxy import describe_ignored_proxy
+    from swarm.system.net.proxy import describe_ignored_proxy
 
     if warning := describe_ignored_proxy(os.environ):
         click.echo(f"warning: {warning}", err=True)

@@ -14,9 +14,9 @@ import msgspec
 import orjson
 
 from swarm.cli.base import is_logged_in
-from swarm.formatting.terminal import wrap
-from swarm.jobs.remedies import Remedy, RemedyStep, format_remedy
+from swarm.client.jobs.remedies import Remedy, RemedyStep, format_remedy
 from swarm.model import Status
+from swarm.system.text.terminal import wrap
 
 if TYPE_CHECKING:
     from swarm.wire import JobView

@@ -15,17 +15,17 @@ from swarm.cli.first_error import FirstError
 from swarm.cli.output import counts_text, show_live
 from swarm.cli.stalls import open_notices
 from swarm.errors import ApiError, SwarmError
-from swarm.formatting.forecast import Forecast, Sample
-from swarm.formatting.terminal import escape_line, unwrap
 from swarm.model import TERMINAL, RefusalCode, Status, TaskId
-from swarm.net.interruption import ThreadGroup
 from swarm.stored_text import read_rate_limit, remove_variable_words
+from swarm.system.net.interruption import ThreadGroup
+from swarm.system.text.forecast import Forecast, Sample
+from swarm.system.text.terminal import escape_line, unwrap
 from swarm.wire.workers import AWAITING_FUNDING
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire import FieldWarning, JobView
 
 #: The time without progress after which the cause is queried. It doubles after each query.
@@ -47,7 +47,7 @@ def show_progress(client: Client, job: str) -> JobView:
     Raises:
         JobPaused: A field warning paused the job.
     """
-    from swarm.api.job_polling import check_paused
+    from swarm.client.job_polling import check_paused
 
     with _open_display(client, job) as update:
         for view in client.watch(job):

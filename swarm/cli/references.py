@@ -6,13 +6,13 @@ import itertools
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from swarm.api.references import match_job, match_task
 from swarm.cli.base import print_notice
+from swarm.client.references import match_job, match_task
 from swarm.errors import ApiError, ConfigurationError
-from swarm.formatting.ids import FULL_ID
+from swarm.system.text.ids import FULL_ID
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 LAST: Final = "last"
 #: The number of recent jobs that are searched for one that was started by hand.

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from swarm.errors import ApiUnreachable, UnreachableError
-from swarm.net.interruption import ThreadGroup
+from swarm.system.net.interruption import ThreadGroup
 
 if TYPE_CHECKING:
     from swarm.wire import JobView

@@ -13,7 +13,7 @@ def main() -> None:
 
     from swarm.cli.base import run
     from swarm.cli.commands import cli
-    from swarm.process.fast_import import configure_process
+    from swarm.system.process.fast_import import configure_process
 
     configure_process()
     sys.exit(run(cli, program="swarm"))

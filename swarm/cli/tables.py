@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 import click
 
-from swarm.formatting.terminal import escape_line, fit, measure_width, unwrap
 from swarm.model import Status
+from swarm.system.text.terminal import escape_line, fit, measure_width, unwrap
 
 STYLES: Final[Mapping[str, str]] = {
     Status.WAITING: "yellow",

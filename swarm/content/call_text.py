@@ -19,8 +19,8 @@ from swarm.content.manifest import ContentRef
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization.layout import ARGUMENTS_TAG, read_record, split_pairs
 from swarm.errors import MalformedInput
-from swarm.formatting.sizes import format_bytes
-from swarm.formatting.terminal import escape_line
+from swarm.system.text.sizes import format_bytes
+from swarm.system.text.terminal import escape_line
 
 MAX_CALL_CHARS: Final = 120
 _MAX_VALUE_CHARS: Final = 40

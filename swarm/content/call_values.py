@@ -30,7 +30,7 @@ from msgspec import Meta
 from swarm.content.scalars import MAX_VALUE_BYTES as MAX_VALUE_BYTES  # noqa: PLC0414
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import MalformedInput, UnsupportedValue
-from swarm.formatting.sizes import format_bytes
+from swarm.system.text.sizes import format_bytes
 from swarm.wire import CidText, Count
 
 if TYPE_CHECKING:

@@ -17,10 +17,10 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from swarm.content.call_values import InputFile
-from swarm.content.cid import Link, is_raw, link_leaves
 from swarm.content.environment import PythonVersion
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
+from swarm.ipfs.cid import Link, is_raw, link_leaves
 from swarm.model import Cid
 from swarm.wire import Count
 from swarm.wire.workers import Resources
@@ -62,7 +62,7 @@ class LocalCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The code of a call."""
 
-    #: An input in the format of ``swarm.code.bundle``. Its CID is the code's version.
+    #: An input in the format of ``swarm.apps.functions.code.bundle``. Its CID is the code's version.
     bundle: ContentRef
     location: Location
     #: The version of a task function. Other functions have none.
@@ -73,10 +73,10 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     needs_python: bool = False
     #: The value of ``PYTHONHASHSEED``. By default, each process has its own.
     hash_seed: Annotated[int, msgspec.Meta(ge=0, lt=2**32)] | None = None
-    #: The shared files (``swarm.content.file_archive``). The task must also require ``LAYOUT_LABEL``.
+    #: The shared files (``swarm.ipfs.file_archive``). The task must also require ``LAYOUT_LABEL``.
     snapshot: ContentRef | None = None
     #: A random value that only successive jobs of one program share. A worker may give this job the sandboxes of those
-    #: before it, with new processes (``swarm.functions.renewal``).
+    #: before it, with new processes (``swarm.apps.functions.renewal``).
     reuse_key: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     #: The archive of the bundle's installation (``swarm.content.installed``).
     installed: ContentRef | None = None
@@ -117,10 +117,10 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: What the call reserves. By default, it takes one core.
     resources: Resources | None = None
     local: LocalCall | None = None
-    #: Lets paths among the arguments name files of a worker that runs as the same user (``swarm.functions.paths``).
+    #: Lets paths among the arguments name files of a worker that runs as the same user (``apps.functions.paths``).
     signature: str | None = None
     code: SentCode | None = None
-    #: The caller's modules or globals, which a worker compares with its own (``swarm.functions.stamps``).
+    #: The caller's modules or globals, which a worker compares with its own (``swarm.apps.functions.stamps``).
     stamps: dict[str, str] | None = None
     stamps_input: ContentRef | None = None
     #: All of the output of sent code goes to the caller (``swarm.content.transcripts``).

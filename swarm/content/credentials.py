@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from swarm.formatting.patterns import compile_lazily
+from swarm.system.text.patterns import compile_lazily
 from swarm.wire import RequestOptions
 
 #: The headers that only describe a request, or select a language or a region. A site may use any other name for a key.

@@ -110,7 +110,7 @@ class Kind(enum.StrEnum):
     DIRECTORY = "directory"
     #: The reason why the record is incomplete.
     UNOBSERVED = "unobserved"
-    #: These names begin with an identity (``swarm.functions.identities``) and a space. The first is a local address
+    #: These names begin with an identity (``apps.functions.identities``) and a space. The first is a local address
     #: to which a call has connected, and at which it does not listen itself.
     LISTENER = "listener"
     #: One of the host's own paths that a call has used. A slash and a stamp of its content may follow the identity.

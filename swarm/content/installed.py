@@ -20,10 +20,10 @@ from typing import Annotated, Final, Protocol
 import msgspec
 from msgspec import Meta
 
-from swarm.content.file_archive import MAX_MEMBERS
 from swarm.content.layout import find_root, is_reproducible
 from swarm.content.machines import Machine
 from swarm.errors import MalformedInput
+from swarm.ipfs.file_archive import MAX_MEMBERS
 
 #: The file of a bundle that has an ``Installation``.
 INSTALLATION_FILE: Final = "installation.json"

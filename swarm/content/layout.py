@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from swarm.content.file_archive import is_valid_path
 from swarm.errors import MalformedInput
+from swarm.ipfs.file_archive import is_valid_path
 
 LAYOUT_FILE: Final = "layout.json"
 #: The worker's socket beside that, if the process may fetch the caller's files.

@@ -14,8 +14,8 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 from swarm.content.credentials import find_session_credential
 from swarm.content.manifest import ResponseHead
-from swarm.formatting.patterns import compile_lazily
-from swarm.urls.canonical import BASIC_AUTHENTICATION
+from swarm.system.net.urls import BASIC_AUTHENTICATION
+from swarm.system.text.patterns import compile_lazily
 from swarm.wire import RequestOptions
 
 #: The failure reason of a page that is behind a login.

@@ -79,7 +79,7 @@ class Relayed(Response, frozen=True):
 class RelayedOutput(Relayed, frozen=True):
     """The location of a call's compressed transcript (``swarm.content.transcripts``)."""
 
-    #: Its changes to the shared files (``swarm.content.file_archive``).
+    #: Its changes to the shared files (``swarm.ipfs.file_archive``).
     changes: Relayed | None = None
 
 

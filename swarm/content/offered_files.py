@@ -16,7 +16,7 @@ import msgspec
 
 from swarm.content.file_uses import Use, get_use
 from swarm.content.manifest import ContentRef
-from swarm.formatting.file_names import fold
+from swarm.system.text.file_names import fold
 
 #: It is below a process's root directory.
 LINKED_FILE: Final = "/.swarm/linked"

@@ -1,4 +1,4 @@
-"""The links and fingerprint of a crawled page, as stored beside it. ``swarm.crawler.extract.links`` builds them."""
+"""The links and fingerprint of a crawled page, as stored beside it. ``apps.crawler.extract.links`` builds them."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ class Outlinks(Response, frozen=True, kw_only=True):
     feeds: _Urls = ()
     #: The links whose label or attributes suggest an action, such as "Log out".
     actions: _Urls = ()
-    #: Links and link lists that couldn't be read: URL → ``swarm.crawler.links.skips.Skip``.
+    #: Links and link lists that couldn't be read: URL → ``swarm.apps.crawler.links.skips.Skip``.
     problems: Annotated[dict[Url, _Digest], Meta(max_length=2 * MAX_PROBLEMS)] = field(default_factory=dict)
     #: The next page, if any, then the detail pages and files of the rows.
     steps: Annotated[tuple[Step, ...], Meta(max_length=MAX_LINKS)] = ()

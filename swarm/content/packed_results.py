@@ -1,4 +1,4 @@
-"""The JSON form of the results that ``swarm.dropin.encoding.results`` has packed. It is only ever shown."""
+"""The JSON form of the results that ``swarm.apps.programs.encoding.results`` has packed. It is only ever shown."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Steps: the requests that a crawl's options ask for, as opposed to the links that it discovers.
 
 A worker reports a page's steps beside its links: the next page, and each row's detail page and files. The root turns
-them into tasks without applying its heuristics. Readers then join the results (``swarm.api.joins``).
+them into tasks without applying its heuristics. Readers then join the results (``swarm.apps.crawler.results.joins``).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Annotated, Any, Final, Literal
 from msgspec import Meta, field
 
 from swarm.errors import MalformedInput
-from swarm.urls.canonical import canonical, join_url
+from swarm.system.net.urls import canonical, join_url
 from swarm.wire import Count, Response, Url
 
 #: The field that holds a row's link to its detail page.

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from swarm.content.call_text import format_call
 from swarm.content.calls import CODE_KIND, NUMBER_KEY, is_call, name_function
-from swarm.formatting.ids import shorten_id
 from swarm.model import Reason, Status
 from swarm.stored_text import split_exception, split_traceback
+from swarm.system.text.ids import shorten_id
 from swarm.wire import NewTask, TaskView
 
 

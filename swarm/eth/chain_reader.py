@@ -31,8 +31,8 @@ from swarm.eth.json_rpc import (
 )
 from swarm.eth.vouchers import MAX_WEI, Channel
 from swarm.model import Address, Wei
-from swarm.net.error_text import reason_of
-from swarm.net.proxy import find_proxy
+from swarm.system.net.error_text import reason_of
+from swarm.system.net.proxy import find_proxy
 
 #: Timeout per network operation.
 TIMEOUT_S: Final = 10.0

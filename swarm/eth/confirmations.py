@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
-from swarm.net.backoff import backoff_delay
+from swarm.system.net.backoff import backoff_delay
 
 RECEIPT_TIMEOUT_S: Final = 300.0
 #: The polling interval, and its upper limit when backing off after errors.

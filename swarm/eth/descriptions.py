@@ -6,7 +6,7 @@ import math
 from collections.abc import Iterable
 
 from swarm.eth.amounts import format_eth
-from swarm.formatting.counts import number_of
+from swarm.system.text.counts import number_of
 from swarm.wire.payments import JobCost, PaymentStep
 from swarm.wire.tasks import EventView
 

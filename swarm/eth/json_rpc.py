@@ -16,8 +16,8 @@ from urllib.parse import urlsplit
 import orjson
 
 from swarm.errors import RpcError, RpcUnreachable
-from swarm.formatting.terminal import escape_line
 from swarm.model import Wei
+from swarm.system.text.terminal import escape_line
 
 #: Error messages from a node are truncated to this length.
 MAX_MESSAGE_CHARS: Final = 300

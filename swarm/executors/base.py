@@ -14,16 +14,16 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 import attrs
 import trio
 
+from swarm.apps.crawler.web.response import BodyWriter
+from swarm.content.capture import Capture, TaskDeferred, TaskFailed
 from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.web.capture import Capture, TaskDeferred, TaskFailed
-from swarm.web.response import BodyWriter
 from swarm.wire import RequestOptions, TaskBody
 
 if TYPE_CHECKING:
-    from swarm.crawler.browser.model import RenderedPage
-    from swarm.crawler.executors.adaptive import AdaptivePolicy
-    from swarm.crawler.parsing.parser import Parser
+    from swarm.apps.crawler.browser.model import RenderedPage
+    from swarm.apps.crawler.executors.adaptive import AdaptivePolicy
+    from swarm.apps.crawler.parsing.parser import Parser
 
 __all__ = ["Capture", "Execution", "Executor", "TaskDeferred", "TaskFailed", "Tools"]
 
@@ -65,7 +65,7 @@ class NegotiatingFetch:
 
 @attrs.frozen(kw_only=True)
 class Renderer:
-    """A task's access to the browser. Use it through ``swarm.crawler.executors.render.read_page``.
+    """A task's access to the browser. Use it through ``swarm.apps.crawler.executors.render.read_page``.
 
     Args:
         render: Renders a response, given ``RenderOptions`` and the keyword argument ``request``.

@@ -14,7 +14,7 @@ from swarm.executors.plugin_results import StoredContent
 from swarm.executors.registry import is_built_in
 from swarm.executors.tracebacks import describe_exception
 from swarm.model import Reason
-from swarm.process.exception_groups import leaf_exceptions
+from swarm.system.process.exception_groups import leaf_exceptions
 from swarm.wire import TaskBody
 from swarm.wire.workers import Resources
 

@@ -11,13 +11,13 @@ import attrs
 import msgspec
 import orjson
 
+from swarm.apps.crawler.web.response import BodyWriter
 from swarm.content.call_values import to_json
 from swarm.content.calls import RESULT_KEY
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import UnsupportedValue
 from swarm.executors.base import Execution, TaskFailed, Tools
 from swarm.model import Reason
-from swarm.web.response import BodyWriter
 from swarm.wire import TaskBody
 
 

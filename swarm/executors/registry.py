@@ -21,11 +21,11 @@ GROUP: Final = "swarm.executors"
 
 #: Listed here so that they also work in a source tree that is not installed.
 BUILT_IN: Final[Mapping[str, str]] = {
-    "crawl-page": "swarm.crawler.executors.crawl:Crawl",
-    "exchange": "swarm.crawler.executors.exchange:Exchange",
-    "fetch": "swarm.crawler.executors.fetch:Fetch",
+    "crawl-page": "swarm.apps.crawler.executors.crawl:Crawl",
+    "exchange": "swarm.apps.crawler.executors.exchange:Exchange",
+    "fetch": "swarm.apps.crawler.executors.fetch:Fetch",
     "noop": "swarm.executors.noop:Noop",
-    "scrape": "swarm.crawler.executors.scrape:Scrape",
+    "scrape": "swarm.apps.crawler.executors.scrape:Scrape",
 }
 #: Matches ``swarm.wire.KindText``. Any other name would make the worker's ``Hello`` invalid.
 _KIND: Final = re.compile(r"[a-z][a-z0-9_.-]{0,39}")

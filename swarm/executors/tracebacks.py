@@ -15,8 +15,8 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from swarm.executors.details import MAX_DETAIL_CHARS, join_traceback
-from swarm.formatting.secrets import MASK, is_sensitive_name, mask_secrets
-from swarm.process.exception_groups import leaf_exceptions
+from swarm.system.process.exception_groups import leaf_exceptions
+from swarm.system.text.secrets import MASK, is_sensitive_name, mask_secrets
 from swarm.wire import TaskBody
 
 #: The number of frames kept from the executor's own package, and from the libraries that it calls.

@@ -38,7 +38,7 @@ _LAUNCH: Final = "-P -m swarm.cli.worker.installed"
 _CHECKED_MODULES: Final = (
     "swarm.cli.worker.installed",
     "swarm.worker.start",
-    "swarm.crawler.parsing.parser_process",
+    "swarm.apps.crawler.parsing.parser_process",
     "swarm.peer.node",
 )
 #: The CAs of Debian, Fedora and macOS. This Python's OpenSSL would look only in the directory where it was built.

@@ -9,7 +9,7 @@ import enum
 import re
 from typing import Final
 
-from swarm.formatting import shell
+from swarm.system.text import shell
 
 #: The root signs each script with the swarm's key, so that a worker can suggest a line that it got over plain HTTP.
 SIGNATURE_HEADER: Final = "Swarm-Signature"

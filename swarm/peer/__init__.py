@@ -12,7 +12,7 @@ import importlib.metadata
 
 from swarm.errors import ConfigurationError
 from swarm.peer.resolver import patch_resolver_on_import
-from swarm.process.extras import LIBP2P_VERSION, format_libp2p_install
+from swarm.system.process.extras import LIBP2P_VERSION, format_libp2p_install
 
 
 def check_version(found: str) -> None:

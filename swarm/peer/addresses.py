@@ -22,8 +22,8 @@ from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.net.interfaces import IpAddress, is_assigned, is_public, list_interfaces
-from swarm.process.portable import ignore_closed_connections
+from swarm.system.net.interfaces import IpAddress, is_assigned, is_public, list_interfaces
+from swarm.system.process.portable import ignore_closed_connections
 
 IpNetwork = ipaddress.IPv4Network | ipaddress.IPv6Network
 

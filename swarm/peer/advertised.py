@@ -19,12 +19,12 @@ import attrs
 from zeroconf import IPVersion, ServiceBrowser, ServiceInfo, ServiceStateChange, Zeroconf
 
 from swarm.errors import MalformedInput
-from swarm.formatting.terminal import escape_line
-from swarm.net.bind import Bind
-from swarm.net.interfaces import OwnAddresses, lacks_family, list_addresses
 from swarm.peer.config import Advertised
 from swarm.protocol.signing import JoinLink, parse_join_link
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.bind import Bind
+from swarm.system.net.interfaces import OwnAddresses, lacks_family, list_addresses
+from swarm.system.net.urls import is_this_machine
+from swarm.system.text.terminal import escape_line
 
 SERVICE: Final = "_task-swarm._tcp.local."
 #: The most roots to list, and the timeout for resolving each.

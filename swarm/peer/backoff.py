@@ -10,7 +10,7 @@ import attrs
 import trio
 from cachetools import FIFOCache
 
-from swarm.net.backoff import backoff_delay
+from swarm.system.net.backoff import backoff_delay
 
 #: The most unreachable peers to track. The oldest failure is evicted first.
 MAX_TRACKED_PEERS: Final = 4096

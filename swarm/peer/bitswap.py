@@ -24,9 +24,9 @@ from libp2p.network.stream.exceptions import StreamError
 from libp2p.peer.id import ID
 from libp2p.utils.varint import encode_varint_prefixed, read_varint_prefixed_bytes_limited
 
-from swarm.content.cid import MAX_BLOCK_BYTES, cid_bytes, cid_from_bytes, parse_cid
-from swarm.content.walk import FileWalk
 from swarm.errors import MalformedInput, UnreachableError
+from swarm.ipfs.cid import MAX_BLOCK_BYTES, cid_bytes, cid_from_bytes, parse_cid
+from swarm.ipfs.walk import FileWalk
 from swarm.model import Cid
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.block_server import (

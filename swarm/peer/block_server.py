@@ -21,11 +21,11 @@ from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 from libp2p.utils.varint import encode_varint_prefixed
 
-from swarm.content.cid import cid_bytes, cid_from_bytes
 from swarm.errors import MalformedInput
+from swarm.ipfs.cid import cid_bytes, cid_from_bytes
 from swarm.model import Cid
 from swarm.peer.input_source import InputSource, NoInputs
-from swarm.process.logs import LineBudget
+from swarm.system.process.logs import LineBudget
 
 log = structlog.get_logger(__name__)
 

@@ -21,7 +21,6 @@ from libp2p.peer.peerstore import PeerStoreError
 from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
-from swarm.net.backoff import backoff
 from swarm.peer.addresses import AddressRule, parse_address, parse_peer_id
 from swarm.peer.backoff import PeerBackoff
 from swarm.peer.known import KnownPeers
@@ -29,7 +28,8 @@ from swarm.peer.origins import Origins
 from swarm.peer.patches.host import DIAL_ADDRESS_S, get_swarm
 from swarm.peer.private_ips import MAX_PEERS, fetch_private_ips
 from swarm.peer.reputation import MALFORMED, Reputation
-from swarm.process.logs import LineBudget
+from swarm.system.net.backoff import backoff
+from swarm.system.process.logs import LineBudget
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 
 log = structlog.get_logger(__name__)

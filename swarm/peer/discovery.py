@@ -25,8 +25,8 @@ from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 from multiaddr import Multiaddr
 
-from swarm.content.cid import parse_cid
 from swarm.errors import MalformedInput
+from swarm.ipfs.cid import parse_cid
 from swarm.model import Cid
 from swarm.peer.addresses import parse_peer_id
 from swarm.peer.dialer import Dialer

@@ -19,13 +19,13 @@ from libp2p.abc import INetConn
 from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 
-from swarm.net.token_bucket import refill
 from swarm.peer.addresses import AddressRule, parse_peer_id
 from swarm.peer.backoff import PeerBackoff
 from swarm.peer.dialer import Dialer
 from swarm.peer.patches.dcutr import Dcutr
 from swarm.peer.patches.host import get_swarm
 from swarm.peer.patches.relay import CIRCUIT_S, RelayClient
+from swarm.system.net.token_bucket import refill
 from swarm.wire.network import DHT
 
 log = structlog.get_logger(__name__)

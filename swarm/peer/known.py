@@ -16,7 +16,7 @@ import structlog
 from msgspec import Meta
 
 from swarm.errors import MalformedInput
-from swarm.process.portable import sync_file
+from swarm.system.process.portable import sync_file
 from swarm.wire import MultiaddrText, PeerIdText, decode
 
 log = structlog.get_logger(__name__)

@@ -9,8 +9,8 @@ from typing import Final
 import trio
 from multiaddr import Multiaddr
 
-from swarm.net.interfaces import OwnAddresses
 from swarm.peer.addresses import expand_listen, parse_address
+from swarm.system.net.interfaces import OwnAddresses
 
 CHECK_INTERVAL_S: Final = 5.0
 

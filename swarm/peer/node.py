@@ -21,10 +21,9 @@ from libp2p.host.basic_host import BasicHost
 from libp2p.peer.id import ID
 from libp2p.tools.anyio_service import background_trio_service
 
-from swarm.content.cid import parse_cid
 from swarm.errors import ClosedError, ConfigurationError, MalformedInput
+from swarm.ipfs.cid import parse_cid
 from swarm.model import Cid
-from swarm.net.backoff import backoff
 from swarm.peer.addresses import AddressRule, is_reachable, list_public_ips, networks_of, parse_address, parse_peer_id
 from swarm.peer.bitswap import Bitswap
 from swarm.peer.block_finder import Finder
@@ -49,8 +48,9 @@ from swarm.peer.provided import Provided
 from swarm.peer.reputation import UNWANTED, Reputation
 from swarm.peer.root_record import RootLocation, RootRecord, key_of_root
 from swarm.peer.uplink import Uplink
-from swarm.process.exception_groups import leaf_exceptions, single_exception
 from swarm.protocol.inputs import Availability, Permit
+from swarm.system.net.backoff import backoff
+from swarm.system.process.exception_groups import leaf_exceptions, single_exception
 from swarm.wire import MAX_GOSSIP_BYTES, Announcement
 from swarm.wire.network import DIRECT, HOLE_PUNCH, WEBSOCKET
 

@@ -19,10 +19,10 @@ from libp2p.peer.id import ID
 from libp2p.utils.varint import encode_varint_prefixed, read_varint_prefixed_bytes_limited
 from msgspec import Meta
 
-from swarm.net.interfaces import IpAddress
 from swarm.peer.addresses import is_routed_privately, parse_peer_id
 from swarm.peer.block_server import close_stream
 from swarm.peer.patches.host import get_swarm
+from swarm.system.net.interfaces import IpAddress
 from swarm.wire import PeerIdText, decode, encode
 
 log = structlog.get_logger(__name__)

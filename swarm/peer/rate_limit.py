@@ -6,7 +6,7 @@ from typing import Final
 
 from libp2p.peer.id import ID
 
-from swarm.net.token_bucket import TokenBuckets
+from swarm.system.net.token_bucket import TokenBuckets
 
 #: The least recently active peer is evicted first, which resets its bucket.
 MAX_TRACKED_PEERS: Final = 4096

@@ -18,8 +18,6 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 from multiaddr import Multiaddr
 
 from swarm.errors import SwarmError
-from swarm.net.backoff import backoff
-from swarm.net.interfaces import IpAddress
 from swarm.peer.addresses import AddressRule, parse_address, parse_peer_id
 from swarm.peer.config import OpenTunnel
 from swarm.peer.dialer import Dialer
@@ -27,6 +25,8 @@ from swarm.peer.hole_punching import HolePuncher
 from swarm.peer.patches.host import MAX_IDENTIFY_BYTES, get_swarm, is_tunnel
 from swarm.peer.patches.relay import RESERVATION_S
 from swarm.peer.patches.tcp import wrap_tunnel
+from swarm.system.net.backoff import backoff
+from swarm.system.net.interfaces import IpAddress
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus

@@ -8,8 +8,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from swarm.formatting.counts import number_of
 from swarm.model import JobId
+from swarm.system.text.counts import number_of
 from swarm.wire import Request, Response
 
 #: The ``strftime`` format of each placeholder in an output's name.

@@ -21,7 +21,8 @@ import msgspec
 
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.model import Address
-from swarm.process.portable import (
+from swarm.protocol.signing import address_of, peer_id_from_seed
+from swarm.system.process.portable import (
     OPEN_EXACTLY,
     advise_if_exposed,
     lock_file,
@@ -31,7 +32,6 @@ from swarm.process.portable import (
     sync_directory,
     sync_file,
 )
-from swarm.protocol.signing import address_of, peer_id_from_seed
 
 LOCK_FILE: Final = "lock"
 ETH_FILE: Final = "eth.key"

@@ -7,8 +7,8 @@ from typing import Annotated, Final, Self
 
 from msgspec import Meta
 
-from swarm.content import trees
-from swarm.content.cid import LEAF_BYTES
+from swarm.ipfs import trees
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Cid
 from swarm.protocol.signing import sign, verify
 from swarm.wire import MAX_CONTENTS_PER_CALL, CidText, Count, Request, Response

@@ -21,8 +21,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from swarm.process.portable import sync_file
-from swarm.urls.canonical import canonical
+from swarm.system.net.urls import canonical
+from swarm.system.process.portable import sync_file
 
 #: Marks a proof in the ``invite`` field of an enrolment. Invites never contain a dot.
 PROOF_PREFIX: Final = "local."

@@ -21,9 +21,9 @@ from uuid import UUID
 import attrs
 import msgspec
 
-from swarm.content.cid import parse_cid
 from swarm.errors import MalformedInput
 from swarm.eth.abi import WORD_BYTES, address_word, hash_domain, keccak, uint_word, word
+from swarm.ipfs.cid import parse_cid
 from swarm.model import Address, Wei
 from swarm.protocol.signing import DOMAIN_NAME, recover, sign, sign_digest, verify
 from swarm.wire import Acceptance, Completion, Receipt, decode

@@ -25,8 +25,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from swarm.net.certificates import WrongSwarmKey
 from swarm.protocol.signing import peer_id_from_seed, public_key_of
+from swarm.system.net.certificates import WrongSwarmKey
 
 _NOT_BEFORE: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 #: The date that means "no expiry" (RFC 5280 §4.1.2.5).

@@ -7,8 +7,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from swarm.formatting.counts import number_of
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ScheduleOutput
+from swarm.system.text.counts import number_of
 from swarm.wire import JobView, NameText, Request, Response, Submission
 
 #: Descriptions of the ``RunView.reason`` values that are not errors.

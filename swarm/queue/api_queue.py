@@ -24,24 +24,24 @@ import msgspec
 import trio
 
 import swarm
-from swarm.api.address import add_key_id, split_key_id
-from swarm.api.enrolment import ApiMember
-from swarm.api.http import NOT_A_ROOT, ApiHttp, decode_data
-from swarm.api.proxy import create_http_client
-from swarm.api.trust import RootTrust
-from swarm.client import Client
-from swarm.content.cid import raw_cid
+from swarm.client.address import add_key_id, split_key_id
+from swarm.client.client import Client
+from swarm.client.http import NOT_A_ROOT, ApiHttp, decode_data
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Address, Refusal, RefusalCode, Status, TaskId
-from swarm.net.certificates import trust_certificates
-from swarm.net.plain_http import secure_url
-from swarm.process.logs import configure_fallback
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.poll import Grant, Held, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.queue.port import Delivery, Gate, PollingQueue, QueueStats, as_task, export_line, lost
+from swarm.system.net.certificates import trust_certificates
+from swarm.system.net.plain_http import secure_url
+from swarm.system.process.logs import configure_fallback
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, NewTask, TaskView, encode
+from swarm.worker.api.enrolment import ApiMember
+from swarm.worker.api.proxy import create_http_client
+from swarm.worker.api.trust import RootTrust
 from swarm.worker.leasing.lease_table import MAX_HELD
 from swarm.worker.leasing.reports import STALE
 

@@ -7,11 +7,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from swarm.errors import ConfigurationError
-from swarm.process.settings import choice, count, duration_s, text
 from swarm.queue.memory import MemoryQueue
 from swarm.queue.messages import DEFAULT_KIND
 from swarm.queue.port import MAX_DELIVERIES, VISIBLE_S, Queue
 from swarm.queue.redis_link import read_redis_url
+from swarm.system.process.settings import choice, count, duration_s, text
 
 if TYPE_CHECKING:
     from swarm.queue.redis_link import RedisUrl

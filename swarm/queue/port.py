@@ -20,8 +20,8 @@ from uuid_utils import uuid7
 
 from swarm.errors import QueueClosed
 from swarm.model import Refusal, RefusalCode, TaskId
-from swarm.net.backoff import backoff
 from swarm.queue.messages import parse_lines
+from swarm.system.net.backoff import backoff
 from swarm.wire import NewTask, encode
 
 #: The default visibility timeout, equal to the ledger's initial lease duration.

@@ -16,9 +16,9 @@ from urllib.parse import SplitResult, parse_qsl, urlencode, urlsplit
 import attrs
 
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
-from swarm.net.error_text import reason_of
-from swarm.process.extras import install_hint
-from swarm.process.settings import nearest
+from swarm.system.net.error_text import reason_of
+from swarm.system.process.extras import install_hint
+from swarm.system.process.settings import nearest
 
 if TYPE_CHECKING:
     from redis import Redis

@@ -21,6 +21,7 @@ import attrs
 import structlog
 
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.ipfs.pack_index import batched
 from swarm.model import Refusal, TaskId
 from swarm.queue import redis_scripts
 from swarm.queue.messages import DEFAULT_KIND, parse_lines, parse_message
@@ -37,7 +38,6 @@ from swarm.queue.port import (
     new_id,
 )
 from swarm.queue.redis_link import RedisUrl, TimeoutExecutor, connect, translate_errors
-from swarm.storage.pack_index import batched
 from swarm.wire import NewTask, encode
 
 if TYPE_CHECKING:

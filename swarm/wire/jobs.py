@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarm.formatting.counts import number_of
 from swarm.model import Settle
+from swarm.system.text.counts import number_of
 from swarm.wire.base import CidText, Count, Request, Response
 from swarm.wire.payments import JobCost
 from swarm.wire.preparations import PreparationView

@@ -7,9 +7,9 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from swarm.formatting.counts import number_of
-from swarm.formatting.sizes import format_bytes
-from swarm.formatting.terminal import escape_line
+from swarm.system.text.counts import number_of
+from swarm.system.text.sizes import format_bytes
+from swarm.system.text.terminal import escape_line
 from swarm.wire.base import Count, ReasonText, Request, Response
 
 #: The steps. Later releases may add others.

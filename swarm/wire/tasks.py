@@ -130,7 +130,7 @@ RETIRED_LABELS: Final = RETIRED_CALL_LABELS | {
 }
 
 OnDrop = Literal["warn", "pause", "repair"]
-#: Whether a second worker repeats a sample of the tasks (``rendezvous.policy.spot_checks``).
+#: Whether a second worker repeats a sample of the tasks (``rendezvous.ledger.policy.spot_checks``).
 AcceptedBy = Literal["trust", "spot-check"]
 
 
@@ -208,7 +208,7 @@ class TaskBody(Response, frozen=True):
     generation: Annotated[int, Meta(ge=1, le=MAX_INT)] | None = None
     #: The reward, if it is paid by voucher. The worker checks its voucher against this amount.
     voucher_wei: WeiText | None = None
-    #: The page's state in the previous crawl (see ``swarm.content.previous``).
+    #: The page's state in the previous crawl (see ``swarm.apps.crawler.results.previous``).
     earlier: dict[str, Any] | None = None
     request: RequestOptions | None = None
     #: The job's cookies for this host; None if the job has no cookie jar.

@@ -6,8 +6,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from swarm.formatting.terminal import escape_line
 from swarm.model import RefusalCode
+from swarm.system.text.terminal import escape_line
 from swarm.wire.base import MAX_SLOTS, Count, ReasonText, Request, Response, WeiText
 from swarm.wire.tasks import NO_HOST
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import trio
 
+from swarm.ipfs.blocks import BlockStore
 from swarm.model import Cid
-from swarm.process.retention import delete_tree
 from swarm.protocol.identity import lock_directory
-from swarm.storage.blocks import BlockStore
+from swarm.system.process.retention import delete_tree
 from swarm.worker.copies import COPIES_DIRECTORY
 from swarm.worker.inputs.service import INPUTS_DIRECTORY
 from swarm.worker.outbox.journal import open_journal

@@ -14,11 +14,11 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.content.cid import parse_cid
 from swarm.content.manifest import decode_manifest
 from swarm.errors import SwarmError
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import parse_cid
 from swarm.model import Cid, JobId
-from swarm.storage.blocks import BlockStore
 from swarm.wire.jobs import DeletedJobs
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.outbox.journal import Journal

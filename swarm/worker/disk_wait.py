@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 import structlog
 
 from swarm.errors import StoreFull
-from swarm.storage.disk_full import translate_disk_full
+from swarm.system.files.disk_full import translate_disk_full
 
 log = structlog.get_logger()
 

@@ -15,10 +15,11 @@ from urllib.parse import urlsplit
 import structlog
 import trio
 
+from swarm.apps.crawler.worker.selfcheck import REACHED_REASONS, SelfCheck
 from swarm.errors import StoreFull, SwarmError
 from swarm.model import NETWORK_REASONS, RefusalCode, Status, TaskId
-from swarm.net.backoff import backoff
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
+from swarm.system.net.backoff import backoff
 from swarm.wire.workers import DISK_FULL, Stall, to_line
 from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
 from swarm.worker.leasing.executions import Executions
@@ -29,7 +30,6 @@ from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads
 from swarm.worker.payments.earnings import Earnings
 from swarm.worker.results import Deferred, Executed, Failure
-from swarm.worker.selfcheck import REACHED_REASONS, SelfCheck
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()

@@ -12,11 +12,11 @@ from typing import Final
 import attrs
 import trio
 
-from swarm.formatting.hours import Hours
-from swarm.formatting.sizes import format_bytes
-from swarm.functions.children import Children
-from swarm.net.byte_counts import ByteCounter
+from swarm.apps.functions.children import Children
 from swarm.protocol.poll import PollResponse
+from swarm.system.net.byte_counts import ByteCounter
+from swarm.system.text.hours import Hours
+from swarm.system.text.sizes import format_bytes
 from swarm.wire.workers import Stall
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.settings import RELEASE_FILE, WorkerSettings

@@ -23,7 +23,7 @@ from swarm.executors.base import Executor
 from swarm.executors.function import Function, to_executor
 from swarm.executors.function import FunctionExecutor as FunctionExecutor  # noqa: PLC0414 -- its documented location
 from swarm.executors.registry import check_kind, check_version
-from swarm.process.logs import configure_unless_done
+from swarm.system.process.logs import configure_unless_done
 from swarm.worker.settings import DEFAULT_DATA, WorkerSettings
 from swarm.worker.start import start
 

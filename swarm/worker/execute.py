@@ -16,18 +16,18 @@ import msgspec
 import structlog
 import trio
 
+from swarm.apps.crawler.web.blocked import clamp_retry_after
+from swarm.apps.functions.executor import SourceChanged
+from swarm.content.capture import NO_ROUTE, MissingAddressFamily, TaskDeclined
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
 from swarm.executors.families import get_family, run_executor
 from swarm.executors.tracebacks import describe_exception, find_hint
-from swarm.functions.executor import SourceChanged
 from swarm.model import Address, Reason, TaskId
-from swarm.process.logs import working_on
 from swarm.protocol.poll import Grant
-from swarm.web.blocked import clamp_retry_after
-from swarm.web.capture import NO_ROUTE, MissingAddressFamily, TaskDeclined
+from swarm.system.process.logs import working_on
 from swarm.wire import REASON_PATTERN, TaskBody
 from swarm.wire.codec import fit_report
 from swarm.worker.leasing.executions import Executions

@@ -39,7 +39,7 @@ def hello_of(settings: WorkerSettings, identity: Identity, executors: Executors)
 
 
 def _list_crawler_labels() -> tuple[str, ...]:
-    from swarm.crawler.extract.fields import MARKDOWN, has_markdown
+    from swarm.apps.crawler.extract.fields import MARKDOWN, has_markdown
 
     labels = (REQUESTS_LABEL, LOGIN_LABEL)
     return (*labels, MARKDOWN) if has_markdown() else labels

@@ -16,8 +16,8 @@ import structlog
 import swarm
 from swarm.errors import ConfigurationError
 from swarm.model import Via
-from swarm.net.bind import Bind
 from swarm.protocol.poll import Stats
+from swarm.system.net.bind import Bind
 
 log = structlog.get_logger()
 

@@ -9,13 +9,13 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.api.client import ApiClient
+from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.eth.amounts import show_wei
-from swarm.formatting.sizes import format_bytes
-from swarm.net.proxy import list_proxy_variables
-from swarm.process.browser import find_browser
 from swarm.protocol.identity import ETH_FILE, Identity
+from swarm.system.net.proxy import list_proxy_variables
+from swarm.system.text.sizes import format_bytes
 from swarm.wire import Settings
+from swarm.worker.api.client import ApiClient
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings

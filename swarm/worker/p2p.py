@@ -23,11 +23,11 @@ import trio
 
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Cid
-from swarm.net.bind import is_loopback_only
-from swarm.net.interfaces import Scope, get_host_scope
-from swarm.process.lazy import import_exclusively
-from swarm.process.logs import quieten_libraries
 from swarm.protocol.identity import Identity
+from swarm.system.net.bind import is_loopback_only
+from swarm.system.net.interfaces import Scope, get_host_scope
+from swarm.system.process.lazy import import_exclusively
+from swarm.system.process.logs import quieten_libraries
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.wire.network import INBOUND, MAX_REPORTED_PEERS, Peers
 from swarm.worker.listen import listen

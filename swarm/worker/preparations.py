@@ -12,7 +12,7 @@ import trio
 from cachetools import LRUCache
 from msgspec.structs import replace
 
-from swarm.functions.children import MAX_IDLE_S
+from swarm.apps.functions.children import MAX_IDLE_S
 from swarm.model import JobId, TaskId
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_SLOTS

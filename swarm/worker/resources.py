@@ -11,33 +11,33 @@ from typing import TYPE_CHECKING, Protocol
 import attrs
 import trio
 
+from swarm.apps.crawler.web.guard import Guard
+from swarm.apps.crawler.worker.cookies import GetSession, SaveCookies
+from swarm.apps.crawler.worker.network_check import NetworkCheck, probe_host
+from swarm.apps.crawler.worker.rendering import SharedBrowser
+from swarm.apps.functions.worker.relay import OutputApi
 from swarm.executors.base import Capture
 from swarm.executors.registry import Executors
-from swarm.net.byte_counts import ByteCounter
+from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import CancelPush, Grant, GrantPush, PausePush, WakeUpPush
-from swarm.storage.blocks import BlockStore
-from swarm.web.guard import Guard
+from swarm.system.net.byte_counts import ByteCounter
 from swarm.wire import Announcement, Settings
 from swarm.wire.credit import CreditView
 from swarm.wire.jobs import DeletedJobs
 from swarm.wire.payments import EarningsView
-from swarm.worker.code.relay import OutputApi
-from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.inputs.root import InputApi
 from swarm.worker.leasing.poll import PollClient
-from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
 from swarm.worker.outbox.journal import Journal
-from swarm.worker.rendering import SharedBrowser
 from swarm.worker.statement import SendStatement
 
 if TYPE_CHECKING:
-    from swarm.crawler.parsing.parser import Parser
+    from swarm.apps.crawler.parsing.parser import Parser
 
 
 class WorkerApi(OutputApi, PollClient, InputApi, Protocol):
-    """The part of ``swarm.api.client.ApiClient`` that a worker uses."""
+    """The part of ``swarm.worker.api.client.ApiClient`` that a worker uses."""
 
     url: str
     settings: Settings

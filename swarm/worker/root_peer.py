@@ -10,11 +10,11 @@ import attrs
 import structlog
 import trio
 
-from swarm.api.address import add_key_id
-from swarm.api.http import ApiHttp
-from swarm.api.peer_access import probe_peer, probe_websockets
-from swarm.net.causes import Diagnosis
-from swarm.net.proxy import find_proxy
+from swarm.client.address import add_key_id
+from swarm.client.http import ApiHttp
+from swarm.client.peer_access import probe_peer, probe_websockets
+from swarm.system.net.causes import Diagnosis
+from swarm.system.net.proxy import find_proxy
 from swarm.wire import PeerSettings, Settings
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.resources import WorkerApi

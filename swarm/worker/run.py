@@ -23,44 +23,50 @@ import structlog
 import trio
 
 import swarm
-from swarm.api.client import open_api_client
+from swarm.apps.crawler.web.guard import Guard
+from swarm.apps.crawler.worker.limiter import RequestLimiter
+from swarm.apps.crawler.worker.network_check import NetworkCheck, probe_host
+from swarm.apps.crawler.worker.rendering import open_shared_browser
+from swarm.apps.crawler.worker.signing_key import keep_published
+from swarm.apps.crawler.worker.site_check import SiteCheck
+from swarm.apps.crawler.worker.tools import cache_robots_rules, fetcher_for, tools_for
+from swarm.apps.crawler.worker.triage import Triage
+from swarm.apps.functions.worker.idle_jobs import IdleJobReporter
+from swarm.apps.functions.worker.introductions import run_introduced_peer
+from swarm.apps.functions.worker.start import find_children, open_executors
+from swarm.apps.functions.worker.wage import leave_underpaid_jobs
 from swarm.content.calls import CODE_KIND
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor, Tools
 from swarm.executors.families import get_family
 from swarm.executors.registry import BUILT_IN, Executors
-from swarm.formatting.terminal import escape_line
-from swarm.net.byte_counts import ByteCounter
-from swarm.net.certificates import trust_certificates
-from swarm.net.counted_sockets import count_bytes
-from swarm.process.logs import configure_fallback
-from swarm.process.platform import boottime
+from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant, Stats
 from swarm.protocol.signing import JoinLink
-from swarm.storage.blocks import BlockStore
-from swarm.web.guard import Guard
+from swarm.system.net.byte_counts import ByteCounter
+from swarm.system.net.certificates import trust_certificates
+from swarm.system.net.counted_sockets import count_bytes
+from swarm.system.process.logs import configure_fallback
+from swarm.system.process.platform import boottime
+from swarm.system.text.terminal import escape_line
+from swarm.worker.api.client import open_api_client
 from swarm.worker.copies import JobCopies
 from swarm.worker.credit import CreditWatch
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import Duty, apply_owner_limits
 from swarm.worker.execute import execute
-from swarm.worker.functions import find_children, open_executors
 from swarm.worker.hello import build_full_hello, hello_of
-from swarm.worker.idle_jobs import IdleJobReporter
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
-from swarm.worker.introductions import run_introduced_peer
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.shutdown import drain_on_stop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.marks import MARK_FILE, MarkKeeper
 from swarm.worker.metrics import serve_metrics
-from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.notices import log_idle, print_joined
 from swarm.worker.outbox.ipfs_address import open_uploader, send_bundle
 from swarm.worker.outbox.journal import open_journal
@@ -69,25 +75,19 @@ from swarm.worker.outbox.upload import Uploads, referenced_cids
 from swarm.worker.p2p import PeerHandle, find_root_urls, report_addresses, run_peer
 from swarm.worker.payee import Payee
 from swarm.worker.preparations import PreparationReporter, Preparations
-from swarm.worker.rendering import open_shared_browser
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch
 from swarm.worker.settings import PAUSE_FILE, WorkerSettings
-from swarm.worker.signing_key import keep_published
-from swarm.worker.site_check import SiteCheck
 from swarm.worker.statement import Statements
 from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
-from swarm.worker.tools import cache_robots_rules, fetcher_for, tools_for
 from swarm.worker.traffic import Traffic, find_oversized, take_within_cap
-from swarm.worker.triage import Triage
-from swarm.worker.wage import leave_underpaid_jobs
 from swarm.worker.wake import Wake
 
 if TYPE_CHECKING:
-    from swarm.api.client import ApiClient
-    from swarm.crawler.parsing.parser_client import ParserProcess
-    from swarm.worker.code.executor import CodeExecutor
+    from swarm.apps.crawler.parsing.parser_client import ParserProcess
+    from swarm.apps.functions.worker.executor import CodeExecutor
+    from swarm.worker.api.client import ApiClient
 
 log = structlog.get_logger()
 
@@ -211,7 +211,7 @@ def _open_parser(settings: WorkerSettings, first: ParserProcess | None) -> Abstr
     if not settings.crawl:
         configure_fallback("warning")
         return nullcontext()
-    from swarm.crawler.parsing.parser import open_parser
+    from swarm.apps.crawler.parsing.parser import open_parser
 
     return open_parser(first=first)
 
@@ -522,7 +522,7 @@ class _Pipeline:
         self._nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
 
     def _start_code_executor(self, traffic: Traffic | None) -> None:
-        from swarm.worker.code.fetching import Fetcher
+        from swarm.apps.functions.worker.fetching import Fetcher
 
         api, start_soon = self._resources.api, self._nursery.start_soon
         cast("CodeExecutor", self._resources.executors[CODE_KIND]).start(

@@ -10,10 +10,8 @@ from typing import TYPE_CHECKING, Final
 import attrs
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.formatting.hours import Hours, parse_window
-from swarm.formatting.names import is_printable_name
-from swarm.net.bind import Bind, parse_bind
-from swarm.process.settings import (
+from swarm.system.net.bind import Bind, parse_bind
+from swarm.system.process.settings import (
     amount_wei,
     bytes_size,
     choice,
@@ -25,7 +23,9 @@ from swarm.process.settings import (
     switch,
     text,
 )
-from swarm.process.xdg import locate_default_data_home
+from swarm.system.process.xdg import locate_default_data_home
+from swarm.system.text.hours import Hours, parse_window
+from swarm.system.text.names import is_printable_name
 
 if TYPE_CHECKING:
     from swarm.wire.workers import TaskFilter
@@ -81,7 +81,7 @@ def _bandwidth(value: str) -> int:
 
 
 def _host(value: str) -> str:
-    from swarm.urls.canonical import host_of
+    from swarm.system.net.urls import host_of
 
     name = value.strip()
     name = f"[{name}]" if name.count(":") > 1 and not name.startswith("[") else name

@@ -15,21 +15,21 @@ import attrs
 import structlog
 import trio
 
-from swarm.api.credentials import read_membership
+from swarm.apps.crawler.browser.discovery import find_browser
+from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.errors import ConfigurationError, DirectoryLocked, MalformedInput
 from swarm.eth.abi import is_address
 from swarm.executors.base import Executor
-from swarm.net.certificates import write_ca_bundle
-from swarm.process.browser import find_browser
-from swarm.process.exception_groups import single_exception
-from swarm.process.extras import explain_missing_libp2p
-from swarm.process.fast_import import WSL_ADVICE
-from swarm.process.portable import HANGUP_SIGNAL, IS_WINDOWS
-from swarm.process.sd_notify import notify_ready
-from swarm.process.suspension import handle_suspension
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, parse_join_link
-from swarm.web.agent import trusted_cas, user_agent
+from swarm.system.net.certificates import write_ca_bundle
+from swarm.system.process.exception_groups import single_exception
+from swarm.system.process.extras import explain_missing_libp2p
+from swarm.system.process.fast_import import WSL_ADVICE
+from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS
+from swarm.system.process.sd_notify import notify_ready
+from swarm.system.process.suspension import handle_suspension
+from swarm.worker.api.credentials import read_membership
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.last_run import record_options
@@ -40,7 +40,7 @@ from swarm.worker.status import StatusReporter, WorkerStatus, describe_stale_wor
 from swarm.worker.upgrade_notice import announce_upgrade
 
 if TYPE_CHECKING:
-    from swarm.crawler.parsing.parser_client import ParserProcess
+    from swarm.apps.crawler.parsing.parser_client import ParserProcess
 
 log = structlog.get_logger()
 
@@ -168,7 +168,7 @@ def _validate_settings(settings: WorkerSettings) -> None:
     if settings.render and not settings.crawl:
         raise ConfigurationError("--render cannot be used with --crawl off")
     if settings.render:
-        from swarm.crawler.browser.pool import verify_browser
+        from swarm.apps.crawler.browser.pool import verify_browser
 
         program = find_browser(settings.browser)
         if settings.check_browser:  # otherwise the worker would take tasks only to fail them

@@ -13,8 +13,8 @@ import structlog
 import trio
 
 from swarm.errors import ApiError, ApiUnreachable
-from swarm.net.backoff import backoff
 from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement, StatementRequest
+from swarm.system.net.backoff import backoff
 from swarm.wire import Settings
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine

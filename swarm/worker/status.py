@@ -13,7 +13,7 @@ import msgspec
 import trio
 
 from swarm import __version__
-from swarm.process.portable import replace_file
+from swarm.system.process.portable import replace_file
 from swarm.wire.credit import CreditView
 from swarm.wire.workers import Stall
 

@@ -15,16 +15,16 @@ import msgspec
 import trio
 
 from swarm import __version__
+from swarm.apps.functions.children import Children
+from swarm.apps.functions.presence import Presence
+from swarm.apps.functions.watch import Process
 from swarm.content.calls import ANY_SENDER
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
-from swarm.formatting.counts import number_of
-from swarm.formatting.ids import shorten_address
-from swarm.formatting.sizes import format_bytes
-from swarm.functions.children import Children
-from swarm.functions.presence import Presence
-from swarm.functions.watch import Process
-from swarm.net.proxy import list_proxy_variables
+from swarm.system.net.proxy import list_proxy_variables
+from swarm.system.text.counts import number_of
+from swarm.system.text.ids import shorten_address
+from swarm.system.text.sizes import format_bytes
 from swarm.wire.credit import CreditView
 from swarm.wire.payments import EarningsView
 from swarm.worker.dispatch import Counters

@@ -1,6 +1,6 @@
 """The owner's limits on traffic: a bandwidth limit for downloads, and a monthly cap for both directions.
 
-The cap is fed by ``swarm.net.byte_counts``. Downloads stop at the cap, and an upload starts only if it fits.
+The cap is fed by ``swarm.system.net.byte_counts``. Downloads stop at the cap, and an upload starts only if it fits.
 
 Slow reading alone would not limit what sites send, because the kernel buffers every connection. Requests are therefore
 delayed too: each prepays the size of a typical response, and reserves part of the remaining cap.
@@ -21,13 +21,13 @@ import structlog
 import trio
 from cachetools import LRUCache
 
+from swarm.apps.crawler.web.gate import Gate
+from swarm.content.capture import TaskDeclined
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.formatting.sizes import format_bytes
 from swarm.model import Reason, TaskId
-from swarm.net.byte_counts import ByteCounter
 from swarm.protocol.identity import write_private
-from swarm.web.capture import TaskDeclined
-from swarm.web.gate import Gate
+from swarm.system.net.byte_counts import ByteCounter
+from swarm.system.text.sizes import format_bytes
 from swarm.wire import Count, Response, decode
 from swarm.worker.results import Deferred, Executed, Failure, Result
 

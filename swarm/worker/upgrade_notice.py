@@ -11,16 +11,16 @@ from typing import Final
 import trio
 
 from swarm import __version__
-from swarm.api.address import add_key_id, is_https
-from swarm.api.credentials import read_membership, read_settings
-from swarm.api.http import ApiHttp
+from swarm.client.address import add_key_id, is_https
+from swarm.client.http import ApiHttp
 from swarm.errors import SwarmError
-from swarm.formatting import shell
 from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data, format_line, quote_for_powershell
-from swarm.net.plain_http import secure_url
-from swarm.process.settings import load
 from swarm.protocol.signing import JoinLink, format_join_link, verify
+from swarm.system.net.plain_http import secure_url
+from swarm.system.process.settings import load
+from swarm.system.text import shell
 from swarm.wire import SwarmSettings
+from swarm.worker.api.credentials import read_membership, read_settings
 from swarm.worker.settings import WorkerSettings
 
 #: The root may be upgraded while the worker runs. A check reads only the settings that the worker has saved.

@@ -12,8 +12,8 @@ from eth_account import Account
 
 from harness.scene import Reply, RootApi
 from swarm import __version__
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.signing import enrolment_digest, parse_join_link, peer_id_from_seed, sign_enrolment
 
 HELLO = {"version": __version__, "kinds": {"noop": "1"}, "slots": 8}

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import swarm
 from harness.scene import until
-from swarm.api.profile import read_profile
 from swarm.client import Client
+from swarm.client.profile import read_profile
 from swarm.errors import ClosedError
 from tests.acceptance import pool_tasks as tasks
 

@@ -70,7 +70,7 @@ def test_only_the_added_host_of_a_run_has_the_label_of_added_hosts(caller, host_
     program = """
         import json, swarm, time
         from swarm.client import Client
-        from swarm.dropin.hosts.client import HUBS
+        from swarm.apps.programs.hosts.client import HUBS
 
         places = ["env SWARM_PROCESSES=1", "env SWARM_PROCESSES=2"]
         with swarm.ProcessPoolExecutor(on=places, with_local=False) as pool:

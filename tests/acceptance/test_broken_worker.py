@@ -51,7 +51,7 @@ DISGUISED_FAULTS: dict[str, Fault] = {
 #: The parser exits at once, or only when it is connected to a worker.
 BROKEN_PARSER = """
 import os, stat, sys
-if "swarm.crawler.parsing.parser_process" in sys.orig_argv and ({always} or stat.S_ISSOCK(os.fstat(0).st_mode)):
+if "swarm.apps.crawler.parsing.parser_process" in sys.orig_argv and ({always} or stat.S_ISSOCK(os.fstat(0).st_mode)):
     os.kill(os.getpid(), 9)
 """
 

@@ -27,8 +27,9 @@ SHORT_FORMS = {
     "load": ("connect --workers 5", ["postgres", "s3"]),
     "mcp": ("client", []),
     "mutate": (
-        "--only rendezvous/policy/collateral.py --nice 0"
-        " --tests tests/rendezvous/policy/test_collateral.py --tests tests/rendezvous/policy/test_constants.py",
+        "--only rendezvous/ledger/policy/collateral.py --nice 0"
+        " --tests tests/rendezvous/ledger/policy/test_collateral.py"
+        " --tests tests/rendezvous/ledger/policy/test_constants.py",
         [],
     ),
     "network": ("--workers 2 --partition 2 --away 2 --calm 2 --rate 2 --seed 1", ["netns", "superuser"]),

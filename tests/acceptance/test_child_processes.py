@@ -11,8 +11,8 @@ import pytest
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 from tests.process_state import find_descendants, list_processes
-from tests.rendezvous.test_function_calls import build_call
-from tests.swarm.functions.test_children import ONE_FUNCTION, SAMPLES
+from tests.rendezvous.apps.functions.test_function_calls import build_call
+from tests.swarm.apps.functions.test_children import ONE_FUNCTION, SAMPLES
 
 pytestmark = pytest.mark.slow
 

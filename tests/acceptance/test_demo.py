@@ -16,8 +16,8 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, command, until
 from harness.terminal import COLUMNS, read_screen
 from harness.tied import tied
+from swarm.apps.functions.worker.sandbox import Sandbox
 from swarm.errors import ConfigurationError
-from swarm.worker.code.sandbox import Sandbox
 from tests.acceptance.test_guide import read_commands
 
 pytestmark = [pytest.mark.hardhat, pytest.mark.kubo, pytest.mark.slow]

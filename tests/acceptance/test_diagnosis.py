@@ -11,11 +11,11 @@ import pytest
 
 from harness.network.internet import Host, new_internet
 from harness.scene import Scene
-from swarm.api.peer_access import probe_peer
-from swarm.doctor.connectivity import check_connectivity
-from swarm.doctor.finding import Finding, Verdict
-from swarm.net.causes import Cause
-from swarm.net.diagnosis import diagnose
+from swarm.cli.doctor.connectivity import check_connectivity
+from swarm.cli.doctor.finding import Finding, Verdict
+from swarm.client.peer_access import probe_peer
+from swarm.system.net.causes import Cause
+from swarm.system.net.diagnosis import diagnose
 from swarm.wire import PeerSettings
 
 pytestmark = pytest.mark.netns

@@ -56,13 +56,13 @@ def read_log(directory, program, event):
 
 def test_caller_loads_neither_the_crawler_nor_the_extras_of_httpx(directory):
     modules = json.loads((directory / "outcome").read_text())["modules"]
-    assert "swarm.pool.executor" in modules
+    assert "swarm.apps.functions.pool.executor" in modules
     assert [name for name in modules if name.startswith(("swarm.crawl", "trio", "rich"))] == []
 
 
 def test_worker_starts_no_parser(directory):
     commands = read_log(directory, "swarm-worker", "spawn")
-    assert "swarm.functions.child" in (directory / "log").read_text(), "the probe records no process"
+    assert "swarm.apps.functions.child" in (directory / "log").read_text(), "the probe records no process"
     assert [command for command in commands if "parser_process" in command] == []
 
 

@@ -21,14 +21,14 @@ def probe(number):
 def sort(number):
     log("echo {} $SORT_KEY >> sorted", number)
 
-pools = sys.modules["swarm.dropin.counts"].POOLS
+pools = sys.modules["swarm.apps.programs.counts"].POOLS
 with multiprocessing.Pool(2) as pool:
 """
 #: It runs a command that may not use ptrace, as in some containers.
 CONFINE = """
 import os, struct, sys
-from swarm.functions.supervisor.system_calls import FILTERED
-from swarm.functions.supervisor.tracing import install_filter
+from swarm.apps.functions.supervisor.system_calls import FILTERED
+from swarm.apps.functions.supervisor.tracing import install_filter
 (ptrace,) = (call.number for call in FILTERED if call.name == "ptrace")
 code = [(0x20, 0, 0, 0), (0x15, 0, 1, ptrace), (6, 0, 0, 0x50001), (6, 0, 0, 0x7FFF0000)]
 install_filter(b"".join(struct.pack("HBBI", *one) for one in code))

@@ -15,8 +15,8 @@ from harness.scene import command, until
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import parse_join_link
 from swarm.worker.status import read_status
-from tests.rendezvous.test_function_calls import build_call
-from tests.swarm.functions.test_children import SAMPLES
+from tests.rendezvous.apps.functions.test_function_calls import build_call
+from tests.swarm.apps.functions.test_children import SAMPLES
 
 pytestmark = pytest.mark.slow
 

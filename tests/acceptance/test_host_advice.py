@@ -12,7 +12,7 @@ from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host, create_caller
 from harness.package_index import write_files
 from swarm.content.locales import LOCALE_VARIABLES
-from swarm.process.xdg import locate_xdg_home
+from swarm.system.process.xdg import locate_xdg_home
 from tests import invented_secrets
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("host_advice")]

@@ -255,7 +255,7 @@ def test_a_host_reaches_only_the_routes_that_a_worker_needs(caller):
     """Every connection over a link leads to this socket, so the program plays the host. It has the operator's key."""
     program = """
         import socket, swarm
-        from swarm.dropin.hosts.client import HUBS
+        from swarm.apps.programs.hosts.client import HUBS
 
         with swarm.ProcessPoolExecutor(on="env SWARM_PROCESSES=1", with_local=False) as pool:
             print(pool.submit(abs, -1).result())

@@ -16,8 +16,8 @@ from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedf
 from harness.two_roots import second_root
 from swarm import Pool
 from swarm.client import Client
-from swarm.content.cid import LEAF_BYTES, build
 from swarm.errors import TaskError
+from swarm.ipfs.cid import LEAF_BYTES, build
 from tests.acceptance.test_backup import swarm_root
 
 pytestmark = pytest.mark.slow

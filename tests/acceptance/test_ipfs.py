@@ -17,8 +17,8 @@ from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import RootApi, Scene, Worker, noop, until
 from harness.services.kubo import Kubo, make_kubo, running_kubo
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, decode_manifest
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import write_private
 
 pytestmark = pytest.mark.kubo

@@ -11,8 +11,8 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
+from swarm.client.local import LocalSettings, _describe_program, data_directory, open_local
 from swarm.errors import SwarmError
-from swarm.local import LocalSettings, _describe_program, data_directory, open_local
 from swarm.protocol.membership import Membership
 from tests.process_state import Baseline, list_processes
 

@@ -8,8 +8,8 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import command
-from swarm.local import LocalSettings, data_directory, open_local
-from swarm.process.retention import measure_tree
+from swarm.client.local import LocalSettings, data_directory, open_local
+from swarm.system.process.retention import measure_tree
 
 pytestmark = pytest.mark.slow
 

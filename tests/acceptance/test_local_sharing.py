@@ -217,7 +217,7 @@ def test_private_addresses_are_allowed_only_for_the_program_that_asked(scene: Sc
     code = f"""
 from swarm import crawl
 from swarm.errors import SwarmError
-from swarm.local import LocalSettings, open_local
+from swarm.client.local import LocalSettings, open_local
 import os
 def run(section, **options):
     return crawl("{site.url}/" + section + "/", t="h1::text", rate_per_s=0, options={{"scope": "prefix"}}, **options)

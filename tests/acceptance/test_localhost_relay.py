@@ -13,13 +13,13 @@ import trio
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from swarm import __version__
-from swarm.api.client import open_api_client
 from swarm.errors import ApiError
 from swarm.model import RefusalCode
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import PollRequest
 from swarm.protocol.signing import JoinLink
 from swarm.wire import Hello
+from swarm.worker.api.client import open_api_client
 
 ROOT_HOST = "127.0.0.1"
 RELAY_HOST = "127.0.0.2"  # stands in for ::1, which some test machines lack

@@ -12,7 +12,7 @@ from swarm.cli.base import run as run_command
 from swarm.cli.commands import cli
 from swarm.client import Client
 from tests.conformance.test_generated_logins import Club
-from tests.swarm.crawler.access import login_sites
+from tests.swarm.apps.crawler.access import login_sites
 
 pytestmark = pytest.mark.slow
 

@@ -25,13 +25,13 @@ from harness.payments import REWARD, paying_on
 from harness.preloaded import run
 from harness.scene import Scene, command, until
 from harness.sites import open_site, redirect, reply
+from swarm.apps.crawler.mcp.arguments import read_arguments
+from swarm.apps.crawler.mcp.paging import PagedText
+from swarm.apps.crawler.mcp.policy import Policy
+from swarm.apps.crawler.mcp.server import build_server
+from swarm.apps.crawler.web.guard import Guard
 from swarm.client import Client
-from swarm.mcp.arguments import read_arguments
-from swarm.mcp.paging import PagedText
-from swarm.mcp.policy import Policy
-from swarm.mcp.server import build_server
 from swarm.protocol.identity import is_locked
-from swarm.web.guard import Guard
 from swarm.wire import CrawlRules
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("mcp")]

@@ -4,8 +4,8 @@ import socket
 import textwrap
 
 from harness.package_index import write_files
+from swarm.apps.functions.pool.bundles import read_environment
 from swarm.content.environment import Kind
-from swarm.pool.bundles import read_environment
 from swarm.wire import NewTask, Requires
 
 PROGRAM = """

@@ -423,7 +423,7 @@ def test_a_deleted_output_is_noticed_although_the_listings_have_used_up_their_ti
         def make():
             subprocess.run("sh", input=b"echo result > part", stdout=subprocess.DEVNULL)
         with multiprocessing.Pool(2) as pool:
-            sys.modules["swarm.dropin.resuming.survey"]._FREE_FOR_OUTPUTS_S = -60  # as in a large directory
+            sys.modules["swarm.apps.programs.resuming.survey"]._FREE_FOR_OUTPUTS_S = -60  # as in a large directory
             pool.apply(make)
         """
     for _ in range(2):
@@ -668,7 +668,8 @@ def test_a_tiny_program_loads_nothing_that_only_workers_need(caller):
     done = caller.run_source("""
         import multiprocessing, sys
         multiprocessing.Pool().map(abs, range(10))
-        print([name for name in sys.modules if name.startswith(("swarm.code", "swarm.wire", "swarm.pool.dispatcher"))])
+        slow = ("swarm.apps.functions.code", "swarm.wire", "swarm.apps.functions.pool.dispatcher")
+        print([name for name in sys.modules if name.startswith(slow)])
         """)
     assert done.stdout == "[]\n", done.stderr
 

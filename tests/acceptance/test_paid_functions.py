@@ -21,7 +21,7 @@ from harness.scene import PROJECT, Root, Scene, Worker, command, until
 from harness.services.hardhat import Hardhat
 from harness.vouchers import all_have
 from rendezvous.chain.escrow import TaskState
-from rendezvous.policy.spot_checks import MAX_WORKERS
+from rendezvous.ledger.policy.spot_checks import MAX_WORKERS
 from swarm.client import Client
 from swarm.errors import TaskError
 from swarm.model import Settle

@@ -199,7 +199,7 @@ def main():
     pool.apply(int)
     {after}
     values = set()
-    pools = sys.modules["swarm.dropin.counts"].POOLS
+    pools = sys.modules["swarm.apps.programs.counts"].POOLS
     while not (pools.applied or pools.staying):
         values.update(pool.map(read, range(30)))
     print(values, bool(pools.applied))
@@ -261,7 +261,7 @@ def f(seen, number):
     path, new = pathlib.Path(f"results/{{number}}"), 0
     {statements}
 os.mkdir("results")
-pools = sys.modules["swarm.dropin.counts"].POOLS
+pools = sys.modules["swarm.apps.programs.counts"].POOLS
 with multiprocessing.Pool(2) as pool:
     for start in itertools.count(step=40):
         list(pool.imap(functools.partial(f, []), range(start, start + 40)))

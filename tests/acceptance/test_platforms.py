@@ -12,8 +12,8 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import MAIN, PROJECT, Scene, command, until
-from swarm.process.extras import format_libp2p_install
 from swarm.protocol.identity import is_locked
+from swarm.system.process.extras import format_libp2p_install
 
 pytestmark = pytest.mark.slow
 
@@ -77,8 +77,8 @@ from rendezvous.ledger.db.engine import open_engine, open_plain_engine
 from rendezvous.ledger.backup import back_up
 from rendezvous.ledger.db.migrate import migrate
 from swarm.protocol.identity import write_private
-from swarm.storage.packs import PackDirectory
-from swarm.storage.sqlite_file import open_file
+from swarm.ipfs.packs import PackDirectory
+from swarm.system.files.sqlite_file import open_file
 
 events = collections.Counter()
 sys.addaudithook(lambda event, _: events.update([event]))

@@ -22,9 +22,9 @@ import pytest
 import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene, until
+from swarm.apps.crawler.outputs.car.writer import write_archive
 from swarm.client import Client
 from swarm.content.call_text import format_call
-from swarm.crawler.outputs.car.writer import write_archive
 from swarm.errors import ApiError, GapError
 from swarm.protocol.identity import ETH_FILE
 from tests.acceptance import pool_tasks as tasks
@@ -190,7 +190,7 @@ def test_reserved_cores_are_not_shared(pool, tmp_path, caplog):
 
 
 def test_attach_warns_of_an_unfinished_map_and_keeps_large_results_on_disk(client, pool, tmp_path, caplog, monkeypatch):
-    monkeypatch.setattr("swarm.pool.collector.MAX_ATTACHED_BYTES", 0)
+    monkeypatch.setattr("swarm.apps.functions.pool.collector.MAX_ATTACHED_BYTES", 0)
     with swarm.Pool(client=client) as first:
         next(first.map(tasks.wait_for, [str(tmp_path)] * 9, [{1}] * 9, buffersize=1))
         pool.attach(first.job)

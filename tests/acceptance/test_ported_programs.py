@@ -7,7 +7,7 @@ import zipapp
 
 import pytest
 
-from swarm.functions.launchers import EXIT_TIMEOUT_S
+from swarm.apps.functions.launchers import EXIT_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 

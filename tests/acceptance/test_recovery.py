@@ -18,7 +18,7 @@ from harness.services.kubo import running_kubo
 from harness.sites import Site, open_site, reply
 from harness.vouchers import earned_wei
 from rendezvous.chain.escrow import TaskState
-from rendezvous.policy.recovery import RecoveryWaits
+from rendezvous.ledger.policy.recovery import RecoveryWaits
 from tests.acceptance.test_away import swarm_root
 
 PAGES = 40

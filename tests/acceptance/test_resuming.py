@@ -367,7 +367,7 @@ if __name__ == "__main__":
     way = sys.argv[1]
     pool = multiprocessing.Pool()
     if way == "undelivered":  # as if the program had died before its result arrived
-        sys.modules["swarm.dropin.recorder"].Recorder.record_delivered = lambda *_: None
+        sys.modules["swarm.apps.programs.recorder"].Recorder.record_delivered = lambda *_: None
     print(pool.apply(read, [way]))
     database = sqlite3.connect(":memory:")
     database.execute("pragma user_version = 1")

@@ -7,10 +7,10 @@ import pytest
 from harness.free_port import free_port
 from harness.scene import Scene, noop, until
 from harness.services.nginx import is_listening, nginx_command
-from swarm.api.http import ApiHttp
-from swarm.api.peer_access import probe_websockets
+from swarm.cli.doctor.connectivity import check_connectivity
 from swarm.client import Client
-from swarm.doctor.connectivity import check_connectivity
+from swarm.client.http import ApiHttp
+from swarm.client.peer_access import probe_websockets
 from swarm.errors import ApiUnreachable
 from swarm.wire import NewTask
 

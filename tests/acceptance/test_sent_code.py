@@ -23,15 +23,15 @@ from harness.code_swarm import SECRET, is_stored
 from harness.package_index import list_files, write_files
 from harness.preloaded import run as run_command
 from harness.scene import PROJECT, until
+from swarm.apps.functions.worker import process_ids
+from swarm.apps.programs.encoding.loggers import describe_logging
+from swarm.apps.programs.receiving.output import OutputRelay
 from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.locations import Location
 from swarm.content.transcripts import MAX_OUTPUT_BYTES
-from swarm.dropin.encoding.loggers import describe_logging
-from swarm.dropin.receiving.output import OutputRelay
 from swarm.errors import ApiError, ConfigurationError, GapError
 from swarm.protocol.identity import ETH_FILE
 from swarm.wire import NewTask
-from swarm.worker.code import process_ids
 from tests.acceptance.calls import build_archive, failure, lock_package, result, run_bundle
 
 ANALYSIS = """
@@ -540,7 +540,7 @@ def test_differences_on_a_worker_with_tasks_are_gaps_and_never_mixed(lab, tmp_pa
 
 PRINTER = """
 import ctypes, logging, os, random, sys, time
-from swarm.dropin.encoding.logs import forward_logging
+from swarm.apps.programs.encoding.logs import forward_logging
 
 def run(source):
     exec(source, globals())

@@ -10,8 +10,8 @@ from harness.services.kubo import running_kubo
 from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from swarm import Pool
 from swarm.client import Client
-from swarm.content.car import read_car
-from swarm.content.cid import raw_cid
+from swarm.ipfs.car import read_car
+from swarm.ipfs.cid import raw_cid
 from tests.acceptance.test_backup import swarm_root
 
 RECORD = b'{"result":25}\n'

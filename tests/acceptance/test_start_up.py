@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 SLOW_MODULES = {
     *("alembic", "boto3", "eth_account", "jinja2", "libp2p", "psycopg", "pyarrow", "pydantic", "redis", "rich"),
     *("playwright", "scrapy", "sqlalchemy", "trafilatura", "web3"),
-    *("rendezvous.commands.operate", "rendezvous.money", "swarm.peer", "swarm.queue"),
+    *("rendezvous.commands.operate", "rendezvous.ledger.money", "swarm.peer", "swarm.queue"),
 }
 MAIN = "from swarm.cli.swarm import main; main()"
 
@@ -36,17 +36,17 @@ def test_plain_crawl_imports_no_slow_module(scene: Scene) -> None:
     assert crawl.wait(TEST_TIMEOUT_S) == 0, crawl.tail()
     logs = [crawl.log, *Path(homes["XDG_DATA_HOME"]).rglob("*.log")]
     imported = {name for log in logs for name in re.findall(r"(?m)^import '(\S+)'", log.read_text())}
-    assert {"swarm.local", "rendezvous.root", "swarm.worker.run"} <= imported
+    assert {"swarm.client.local", "rendezvous.root", "swarm.worker.run"} <= imported
     assert sorted(imported & SLOW_MODULES) == []
 
 
 @pytest.mark.parametrize(
     ("module", "unneeded"),
     [
-        ("rendezvous.private", {"aiohttp", "packaging", "urllib.request"}),
-        ("rendezvous.private_root", {"anyio", "swarm.web.transfer", "trio"}),
-        ("swarm.dropin.launcher.broker", {"swarm.local"}),
-        ("swarm.dropin.sending.sender", {"pathspec"}),
+        ("rendezvous.apps.programs.private", {"aiohttp", "packaging", "urllib.request"}),
+        ("rendezvous.apps.programs.private_root", {"anyio", "swarm.apps.crawler.web.transfer", "trio"}),
+        ("swarm.apps.programs.launcher.broker", {"swarm.client.local"}),
+        ("swarm.apps.programs.sending.sender", {"pathspec"}),
     ],
 )
 def test_a_process_of_swarm_python_imports_only_what_it_needs(module: str, unneeded: set[str]) -> None:

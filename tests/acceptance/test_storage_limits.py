@@ -8,8 +8,8 @@ import pytest
 
 from harness.scene import PROJECT, Scene
 from swarm import Pool
+from swarm.cli.doctor.account import check_account
 from swarm.client import Client
-from swarm.doctor.account import check_account
 from swarm.errors import ApiError
 from tests.acceptance import pool_tasks as tasks
 from tests.acceptance.test_backup import swarm_root

@@ -11,8 +11,8 @@ import pytest
 from harness.caller import PROGRAMS, SWARM
 from harness.package_index import list_files, write_files
 from harness.scene import until
-from swarm.functions.child import NICENESS
-from swarm.worker.code.process import MAX_PROCESSES
+from swarm.apps.functions.child import NICENESS
+from swarm.apps.functions.worker.process import MAX_PROCESSES
 
 PREAMBLE = """
 import json, multiprocessing, os, sys

@@ -8,7 +8,7 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
-from swarm.process.sd_notify import notify_ready
+from swarm.system.process.sd_notify import notify_ready
 
 pytestmark = pytest.mark.slow
 

@@ -13,22 +13,22 @@ from msgspec.structs import replace
 from uuid_utils import uuid7
 
 from harness.ledger import ALICE, CID, World, facts, new_task
-from rendezvous.crawler.links import _build_follows
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
-from rendezvous.ledger.crawler.operations import KIND
+from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
+from rendezvous.apps.crawler.ledger.operations import KIND
+from rendezvous.apps.crawler.links import _build_follows
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
-from swarm.api.results import Result as TaskResult
+from swarm.apps.crawler.executors.crawl import Crawl
+from swarm.apps.crawler.extract.pagination import parse_link_selector
+from swarm.apps.crawler.parsing.parser import Parser
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.reports.verdict import Verdict
+from swarm.client.results import Result as TaskResult
 from swarm.content.manifest import ResponseHead
 from swarm.content.steps import is_paginated
-from swarm.crawler.executors.crawl import Crawl
-from swarm.crawler.extract.pagination import parse_link_selector
-from swarm.crawler.parsing.parser import Parser
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.verdict import Verdict
 from swarm.executors.base import Capture, TaskFailed, Tools
 from swarm.model import Status
 from swarm.wire import ROWS_LOST, CrawlRules, FieldWarning, JobView, RequestOptions
-from tests.swarm.crawler.executors.test_executors import Store
+from tests.swarm.apps.crawler.executors.test_executors import Store
 
 ORIGIN = "https://site.test"
 MAX_PAGES = 30

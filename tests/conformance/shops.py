@@ -11,23 +11,23 @@ from msgspec.structs import replace
 from uuid_utils import uuid7
 
 from harness.ledger import ALICE, CID, World, facts, new_task
-from rendezvous.crawler.links import _build_follows
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
-from rendezvous.ledger.crawler.operations import KIND
+from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
+from rendezvous.apps.crawler.ledger.operations import KIND
+from rendezvous.apps.crawler.links import _build_follows
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
-from swarm.api.results import Result
+from swarm.apps.crawler.executors.crawl import Crawl
+from swarm.apps.crawler.extract.page_hints import list_hints
+from swarm.apps.crawler.extract.parse import open_page
+from swarm.apps.crawler.parsing.parser import Parser
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.client.jobs.report import JobReport
+from swarm.client.results import Result
 from swarm.content.login import is_moved
 from swarm.content.manifest import Manifest, ResponseHead
-from swarm.crawler.executors.crawl import Crawl
-from swarm.crawler.extract.page_hints import list_hints
-from swarm.crawler.extract.parse import open_page
-from swarm.crawler.parsing.parser import Parser
-from swarm.crawler.reports.builder import ReportBuilder
 from swarm.executors.base import Capture, TaskFailed, Tools
-from swarm.jobs.report import JobReport
 from swarm.model import Reason, Status
 from swarm.wire import CrawlRules, RequestOptions
-from tests.swarm.crawler.executors.test_executors import Store
+from tests.swarm.apps.crawler.executors.test_executors import Store
 
 ORIGIN = "https://shop.test"
 #: Longer than any delay before a retry.

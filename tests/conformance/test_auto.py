@@ -4,7 +4,7 @@ import pytest
 
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
-from tests.swarm.crawler.by_example.test_templates import build_blog
+from tests.swarm.apps.crawler.by_example.test_templates import build_blog
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarm.crawler.extract.parse import extract
+from swarm.apps.crawler.extract.parse import extract
 
 pytestmark = pytest.mark.filterwarnings("ignore:SOCKS support in urllib3")  # on importing trafilatura
 

@@ -18,18 +18,18 @@ from harness.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteM
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run as run_command
 from harness.scene import Scene, command
+from swarm.apps.crawler.crawling import crawl as crawl_from_python
+from swarm.apps.crawler.jobs.crawls import normalize_start_urls
+from swarm.apps.crawler.outputs.rows import rows_of
+from swarm.apps.crawler.outputs.saving import default_rows, save
+from swarm.apps.crawler.reports.builder import read_report
+from swarm.apps.crawler.reports.decisions import exit_code
 from swarm.cli.crawling.crawl_summary import print_crawl_summary
 from swarm.cli.crawling.link_graph import LinkGraph
 from swarm.cli.output import counts_text
 from swarm.client import Client
-from swarm.crawler.jobs.crawls import normalize_start_urls
-from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.saving import default_rows, save
-from swarm.crawler.reports.builder import read_report
-from swarm.crawler.reports.decisions import exit_code
-from swarm.crawling import crawl as crawl_from_python
+from swarm.client.jobs.report import JobReport
 from swarm.errors import SwarmError
-from swarm.jobs.report import JobReport
 from swarm.wire import CrawlRules, RequestOptions
 from tests.pdf_files import SCAN, build_pdf, show
 from tests.seeds import list_seeds

@@ -4,9 +4,9 @@ import itertools
 
 import pytest
 
-from swarm.crawler.extract.parse import extract
-from tests.swarm.crawler.extract.auto.test_list_pages import LAST, URL, find
-from tests.swarm.crawler.extract.learning.test_examples import learn
+from swarm.apps.crawler.extract.parse import extract
+from tests.swarm.apps.crawler.extract.auto.test_list_pages import LAST, URL, find
+from tests.swarm.apps.crawler.extract.learning.test_examples import learn
 
 NAMES = list(
     map(" ".join, itertools.product(["Quiet", "Amber", "Hollow", "Salt"], ["Orchard", "Lantern", "Meadow"] * 2))

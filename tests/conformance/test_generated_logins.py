@@ -18,27 +18,27 @@ from msgspec.structs import replace
 
 from harness.ledger import ALICE, CID, World, new_task
 from harness.sites import open_site, redirect, reply
-from rendezvous.ledger.crawler.logins import FinishLogin, LoginOrder, RequestSession
+from rendezvous.apps.crawler.ledger.cookies import SaveCookies
+from rendezvous.apps.crawler.ledger.logins import FinishLogin, LoginOrder, RequestSession
 from rendezvous.ledger.models.ops import LeaseRef
-from rendezvous.ledger.tasks.cookies import SaveCookies
-from swarm.api.results import Result
+from swarm.apps.crawler.access.direct import log_in_directly, open_direct_fetcher
+from swarm.apps.crawler.executors.scrape import Scrape
+from swarm.apps.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.web.agent import user_agent
+from swarm.apps.crawler.web.fetcher import FetchSettings
+from swarm.apps.crawler.web.gate import OPEN
+from swarm.apps.crawler.worker.cookies import SharedCookies
+from swarm.apps.crawler.worker.login_watch import LoginWatch
+from swarm.client.results import Result
 from swarm.content.losses import LossLog
 from swarm.content.manifest import Manifest
-from swarm.crawler.access.direct import log_in_directly, open_direct_fetcher
-from swarm.crawler.executors.scrape import Scrape
-from swarm.crawler.parsing.parser import open_parser
-from swarm.crawler.reports.builder import ReportBuilder
 from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Status
-from swarm.web.agent import user_agent
-from swarm.web.fetcher import FetchSettings
-from swarm.web.gate import OPEN
 from swarm.wire import REQUEST_DIGEST_KEY, Login, RequestOptions, encode
-from swarm.worker.cookies import SharedCookies
-from swarm.worker.login_watch import LoginWatch
-from tests.swarm.crawler.access.login_sites import GUEST_PRICE, MEMBER_PRICE, NAME, PASSWORD, SECRET, html
-from tests.swarm.crawler.access.test_login import read_page
-from tests.swarm.crawler.executors.test_executors import Store
+from tests.swarm.apps.crawler.access.login_sites import GUEST_PRICE, MEMBER_PRICE, NAME, PASSWORD, SECRET, html
+from tests.swarm.apps.crawler.access.test_login import read_page
+from tests.swarm.apps.crawler.executors.test_executors import Store
 
 SEEDS = int(os.environ.get("VERDICT_SEEDS", "10"))
 SETTINGS = FetchSettings(allow_private=True)

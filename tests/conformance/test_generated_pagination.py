@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from harness.ledger import World
-from swarm.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.parsing.parser import open_parser
 from tests.conformance.paginated import API, LIST, Crawler, Reply, items, listing
 
 pytestmark = pytest.mark.exhaustive

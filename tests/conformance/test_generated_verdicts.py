@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 from harness.ledger import World
-from swarm.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.parsing.parser import open_parser
 from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
 
 pytestmark = pytest.mark.exhaustive

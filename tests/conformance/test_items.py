@@ -13,7 +13,7 @@ import pytest
 
 from harness.kind_sites import MISSING, WORDS, urlset
 from harness.preloaded import run as run_command
-from swarm.crawler.outputs.saving import default_rows, save
+from swarm.apps.crawler.outputs.saving import default_rows, save
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
 
 __all__ = ["crawl", "site", "swarm"]

@@ -16,8 +16,8 @@ from harness.crawls import start_crawl
 from harness.kind_sites import KINDS, SiteModel, open_sites
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene, WaitTimeout
+from swarm.apps.crawler.jobs.crawls import normalize_start_urls
 from swarm.client import Client
-from swarm.crawler.jobs.crawls import normalize_start_urls
 from swarm.wire import CrawlRules
 
 for module in ("kinds", "kinds_by_address"):

@@ -9,10 +9,10 @@ import pytest
 
 from harness.kind_sites import WORDS
 from harness.preloaded import run as run_command
-from rendezvous.crawler.links import LINK_BATCH_SIZE
+from rendezvous.apps.crawler.links import LINK_BATCH_SIZE
+from swarm.apps.crawler.outputs.saving import default_rows, save
+from swarm.apps.crawler.outputs.target import read_target
 from swarm.cli.results.export import write_job
-from swarm.crawler.outputs.saving import default_rows, save
-from swarm.crawler.outputs.target import read_target
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
 from tests.seeds import list_seeds
 

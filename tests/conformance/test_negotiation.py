@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from harness.sites import head, open_site, reply
-from swarm.crawler.reports.builder import read_report
+from swarm.apps.crawler.reports.builder import read_report
 from tests.conformance import test_steps
 from tests.conformance.test_steps import last_job
 

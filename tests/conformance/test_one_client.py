@@ -11,8 +11,8 @@ import swarm
 from harness.crawls import start_crawl
 from harness.scene import Scene
 from harness.sites import open_site, redirect, reply
+from swarm.apps.crawler.outputs.saving import default_rows
 from swarm.client import Client
-from swarm.crawler.outputs.saving import default_rows
 from swarm.wire import CrawlRules
 from tests.acceptance.test_runspider import finish, start
 from tests.acceptance.test_sites_wishes import page

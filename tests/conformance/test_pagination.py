@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from harness.ledger import World
-from swarm.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.parsing.parser import open_parser
 from tests.conformance.paginated import API, LIST, ORIGIN, Crawler, Reply, items, listing
 
 ALL = [*range(15)]

@@ -7,7 +7,7 @@ import attrs
 import pytest
 
 from harness.ledger import World
-from swarm.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.parsing.parser import open_parser
 from swarm.wire import RequestOptions
 from tests.conformance.shops import HEADINGS, PRICES, REQUEST_ID, Reply, Shop, ShopCrawler, link_to
 

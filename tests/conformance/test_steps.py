@@ -15,11 +15,11 @@ from harness.crawls import read_incomplete
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from swarm import crawl
+from swarm.apps.crawler.jobs.crawls import submission_of
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.cli.crawling.export_process import export
 from swarm.client import Client
-from swarm.crawler.jobs.crawls import submission_of
 from swarm.errors import BadRun, IncompleteRun
 from swarm.outputs import save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput

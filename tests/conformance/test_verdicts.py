@@ -17,15 +17,15 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Scene, until
 from swarm import crawl
+from swarm.apps.crawler.mcp.connection import Connection
+from swarm.apps.crawler.mcp.policy import JOB_PREFIX, Policy
+from swarm.apps.crawler.mcp.tools import Tools
+from swarm.apps.crawler.web.guard import Guard
 from swarm.cli.crawling.export_process import export
 from swarm.client import Client
 from swarm.errors import IncompleteRun
-from swarm.mcp.connection import Connection
-from swarm.mcp.policy import JOB_PREFIX, Policy
-from swarm.mcp.tools import Tools
 from swarm.outputs import read_verdict, save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
-from swarm.web.guard import Guard
 from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
 
 # ruff: noqa: F811 -- the fixtures are imported

@@ -47,5 +47,5 @@ def macos_fsync(descriptor):
 fcntl.fcntl, os.fsync = macos_fcntl, macos_fsync
 
 sys.platform = "darwin"
-importlib.import_module("swarm.process.platform")
+importlib.import_module("swarm.system.process.platform")
 sys.platform = "linux"

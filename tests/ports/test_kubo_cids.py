@@ -13,10 +13,10 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.kubo import Kubo, find_kubo, running_kubo
-from swarm.content import cid as cid_module
-from swarm.content.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_node, raw_cid
 from swarm.errors import ConfigurationError, IpfsUnreachable, MalformedInput
-from swarm.storage.ipfs import IpfsUploader
+from swarm.ipfs import cid as cid_module
+from swarm.ipfs.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_node, raw_cid
+from swarm.ipfs.kubo import IpfsUploader
 
 pytestmark = pytest.mark.xdist_group("kubo_cids")
 

@@ -31,13 +31,13 @@ from rendezvous.ledger.db.postgres import BEGIN_STATEMENTS
 from rendezvous.store.bucket import Bucket, BucketUnreachable
 from rendezvous.store.ledger_index import open_index_database
 from rendezvous.store.s3 import open_s3_store
-from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.storage.blocks import INDEX_FILE, BlockStore, FileStore
-from swarm.storage.index_file import IndexFile
-from swarm.storage.pack_index import PackIndex
-from swarm.storage.pack_store import ABANDONED_AFTER_S
-from swarm.storage.packs import PackDirectory, Packs, Span
+from swarm.ipfs.blocks import INDEX_FILE, BlockStore, FileStore
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.index_file import IndexFile
+from swarm.ipfs.pack_index import PackIndex
+from swarm.ipfs.pack_store import ABANDONED_AFTER_S
+from swarm.ipfs.packs import PackDirectory, Packs, Span
 from tests.acceptance.proxy import Proxy, Verdict
 from tests.rendezvous.store.test_cleanup import delete, run_job, wait_for
 

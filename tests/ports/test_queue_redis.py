@@ -20,10 +20,10 @@ from harness.sites import certificate
 from harness.tied import tied
 from swarm.errors import ConfigurationError, QueueUnreachable
 from swarm.model import RefusalCode
-from swarm.process.extras import install_hint
 from swarm.queue import open_queue
 from swarm.queue.redis_link import read_redis_url
 from swarm.queue.redis_queue import RedisQueue
+from swarm.system.process.extras import install_hint
 from swarm.wire import Dedupe, NewTask
 from tests.ports.leases import LEASE_S, expire_in_redis
 

@@ -19,10 +19,10 @@ from rendezvous.store import open_store
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.kubo import open_kubo_store
 from rendezvous.store.port import RootStore
-from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
-from swarm.content.frames import compress
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput, StoreFull
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
+from swarm.ipfs.frames import compress
 from tests.packs import corrupt_block
 
 pytestmark = pytest.mark.asyncio

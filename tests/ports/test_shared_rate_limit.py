@@ -12,7 +12,7 @@ import pytest
 
 from harness.free_port import free_port
 from harness.services.redis_server import RedisServer, running_redis
-from rendezvous.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now
+from rendezvous.ledger.policy.rate_limit import Bucket, new_bucket, opens_at, take_tokens, tokens_now
 from swarm.errors import ClosedError, ConfigurationError, QueueUnreachable
 from swarm.queue.rate_limit import RedisRateLimiter, TokenRequest, open_rate_limiter
 

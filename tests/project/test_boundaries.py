@@ -15,12 +15,12 @@ from harness.checkout import PACKAGES, PROJECT
 #: Importer → imported module, in both directions and on both sides.
 PLANTED_IMPORTS = {
     "the swarm imports no crawler code": {
-        "swarm.peer.gossip": "swarm.crawler.links.scope",
-        "rendezvous.chain.reconcile": "rendezvous.ledger.crawler.operations",
+        "swarm.peer.gossip": "swarm.apps.crawler.links.scope",
+        "rendezvous.chain.reconcile": "rendezvous.apps.crawler.ledger.operations",
     },
     "the crawler imports no peer, worker, API server or payment code": {
-        "swarm.crawler.links.scope": "swarm.peer.config",
-        "rendezvous.crawler.links": "rendezvous.money.reader",
+        "swarm.apps.crawler.links.scope": "swarm.peer.config",
+        "rendezvous.apps.crawler.links": "rendezvous.ledger.money.reader",
     },
 }
 

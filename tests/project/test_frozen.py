@@ -1,10 +1,10 @@
-"""The code that guesses what calls inherit and use must not grow. ``swarm.dropin.imitation`` explains why."""
+"""The code that guesses what calls inherit and use must not grow. ``swarm.apps.programs.imitation`` explains why."""
 
 import pytest
 
 from harness.checkout import PROJECT
 
-#: The files of each mechanism below ``swarm/dropin``, and the limit on their lines. Never raise a limit.
+#: The files of each mechanism below ``swarm/apps/programs``, and the limit on their lines. Never raise a limit.
 FROZEN = {
     "imitation": (["imitation/**/*.py", "guest/batches.py"], 2753),
     "local recorder": (
@@ -19,7 +19,7 @@ def test_frozen_code_does_not_grow(name):
     patterns, limit = FROZEN[name]
     count = 0
     for pattern in patterns:
-        files = list((PROJECT / "swarm" / "dropin").glob(pattern))
+        files = list((PROJECT / "swarm/apps/programs").glob(pattern))
         assert files, f"{pattern} has moved"
         count += sum(len(file.read_bytes().splitlines()) for file in files)
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from swarm.dropin import private_interfaces
-from swarm.dropin.private_interfaces import DEPENDENCIES, LIBRARIES, PYTHON
+from swarm.apps.programs import private_interfaces
+from swarm.apps.programs.private_interfaces import DEPENDENCIES, LIBRARIES, PYTHON
 
 PROJECT = Path(__file__).parents[2]
 LIST = Path(private_interfaces.__file__)
-PACKAGES = ("code", "content/serialization", "dropin", "functions", "pool", "privacy", "worker/code")
+PACKAGES = ("apps/functions", "apps/programs", "content/serialization")
 #: Those packages also use private methods of our own classes in these modules.
-OWN_MODULES = ("api/client.py", "api/open_jobs.py", "client.py", "local.py")
+OWN_MODULES = ("worker/api/client.py", "client/open_jobs.py", "client/client.py", "client/local.py")
 PRIVATE_NAME = re.compile(r"(?<!\w)_[A-Za-z]\w*")
 DOTTED_NAME = re.compile(r"[\w.:]+")
 #: These look private, but are documented, are our own, or are not names of Python.

@@ -15,7 +15,7 @@ from rendezvous import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings
 from swarm.cli.worker import program as worker_cli
-from swarm.process.settings import load
+from swarm.system.process.settings import load
 from swarm.worker.settings import WorkerSettings
 
 DEPLOY = Path(__file__).parents[2] / "deploy"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from swarm.process.extras import LIBP2P_VERSION
+from swarm.system.process.extras import LIBP2P_VERSION
 
 ROOT = Path(__file__).parents[2]
 #: It runs the installer itself with a real Python, and only logs the installer's commands.

@@ -13,7 +13,7 @@ from rendezvous.cli import cli as root_cli
 from rendezvous.settings import RootSettings
 from swarm.cli.commands import cli
 from swarm.cli.worker.program import worker
-from swarm.process.settings import declared
+from swarm.system.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
 PROGRAMS = {"swarm": cli, "swarm-root": root_cli, "swarm-worker": worker}

@@ -14,9 +14,9 @@ import trio
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
-from swarm.crawler.extract.parse import extract
-from swarm.web.capture import Capture, TaskFailed
-from swarm.web.fetcher import FetchSettings, open_fetcher, trusted_cas
+from swarm.apps.crawler.extract.parse import extract
+from swarm.apps.crawler.web.fetcher import FetchSettings, open_fetcher, trusted_cas
+from swarm.content.capture import Capture, TaskFailed
 from swarm.wire import RobotsAnswer
 
 ROOT = Path(__file__).parent.parent.parent

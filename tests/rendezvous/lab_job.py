@@ -3,13 +3,13 @@
 from typing import NamedTuple
 
 from harness.api import ApiHarness, Caller, Worker
-from rendezvous.ledger.code_senders import AllowCode
+from rendezvous.apps.functions.ledger.code_senders import AllowCode
 from swarm import __version__
 from swarm.content.call_reports import Raised, encode_report
 from swarm.content.calls import CODE_KIND, Call, SentCode
-from swarm.content.cid import raw_cid
 from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
+from swarm.ipfs.cid import raw_cid
 from swarm.wire import Hello
 from swarm.wire.workers import Resources
 

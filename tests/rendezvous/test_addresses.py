@@ -20,9 +20,9 @@ from rendezvous.directory import find_directory
 from rendezvous.root import Ready, serve
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.net.bind import parse_bind
-from swarm.net.interfaces import OwnAddresses
 from swarm.protocol.signing import verify_settings
+from swarm.system.net.bind import parse_bind
+from swarm.system.net.interfaces import OwnAddresses
 
 PORT = 8765
 

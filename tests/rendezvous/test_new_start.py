@@ -12,8 +12,8 @@ from click.testing import CliRunner
 from harness.api import ApiHarness, running_api
 from rendezvous.commands.access import confirm_access
 from rendezvous.store.collect import collect_from
-from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError
+from swarm.ipfs.cid import raw_cid
 
 pytestmark = pytest.mark.slow
 

@@ -27,12 +27,12 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.services.postgres import Postgres
 from rendezvous.directory import find_directory
 from rendezvous.settings import RootSettings
-from swarm.api.http import ApiHttp
-from swarm.api.profile import read_profile
-from swarm.doctor.plan import plan
-from swarm.net.bind import Bind
+from swarm.cli.doctor.plan import plan
+from swarm.client.http import ApiHttp
+from swarm.client.profile import read_profile
 from swarm.protocol.signing import parse_join_link, verify_settings
 from swarm.queue.api_queue import open_api_queue
+from swarm.system.net.bind import Bind
 
 
 @attrs.frozen

@@ -13,9 +13,9 @@ import trio
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
 from swarm.client import Client
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.executors.base import Execution, Executor, Tools
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import parse_join_link
 from swarm.wire import NewTask, TaskBody, encode

@@ -50,7 +50,8 @@ def test_unpaid_root_does_not_import_payment_modules(tmp_path: Path) -> None:
     program = (
         "import asyncio, pathlib, sys; from tests.rendezvous.test_unpaid_root import exercise_root\n"
         "asyncio.run(exercise_root(pathlib.Path(sys.argv[1])))\n"
-        "print([name for name in sys.modules if name.startswith(('rendezvous.money', 'rendezvous.chain', 'web3'))])"
+        "print([name for name in sys.modules if "
+        "name.startswith(('rendezvous.ledger.money', 'rendezvous.chain', 'web3'))])"
     )
     result = subprocess.run(
         [sys.executable, "-c", program, str(tmp_path / "data")], check=False, capture_output=True, text=True

@@ -11,9 +11,9 @@ from harness.simulation.fleet import open_fleet
 from harness.simulation.invariants import check_ledger
 from harness.simulation.scenarios import new_database
 from harness.simulation.sites import BANNED, Response, SimulatedSite
+from rendezvous.ledger.policy.blame import FIRST_QUARANTINE_S
+from rendezvous.ledger.policy.retry import COOL_OFF_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.blame import FIRST_QUARANTINE_S
-from rendezvous.policy.retry import COOL_OFF_S
 from swarm.content.manifest import Look
 from swarm.stored_text import read_unverified_pages
 

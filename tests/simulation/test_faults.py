@@ -6,7 +6,7 @@ import pytest
 
 from harness.simulation.lab import open_lab
 from harness.simulation.scenarios import new_database
-from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
+from rendezvous.ledger.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S
 
 pytestmark = pytest.mark.slow
 

@@ -12,8 +12,8 @@ from harness.simulation.scenarios import new_database
 from harness.simulation.sites import SimulatedSite
 from rendezvous.ledger.models.admin_ops import Pause, Resume
 from rendezvous.ledger.models.ops import SetHostPace
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.pauses import Scope
 from swarm.wire import Requires
 
 HOSTS = [f"site-{number}.test" for number in range(20)]

@@ -16,9 +16,9 @@ from harness.simulation.scenarios import (
     run_storm,
 )
 from harness.simulation.sites import SimulatedSite
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.order import AGEING_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.order import AGEING_S
 from swarm.wire import Requires
 
 SITE = SimulatedSite(name="site.test", latency_s=0.2)

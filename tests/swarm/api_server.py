@@ -15,11 +15,11 @@ import trio_websocket
 from trio_websocket import ConnectionClosed
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.content.bundle import BUNDLE_PREFIX
 from swarm.errors import MalformedInput
-from swarm.net.bind import Bind
+from swarm.ipfs.bundle import BUNDLE_PREFIX
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
+from swarm.system.net.bind import Bind
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
 
 PollHandler = Callable[[PollRequest], PollResponse | PollRejected | bytes | None]

@@ -13,10 +13,10 @@ import pytest
 import trio
 
 from rendezvous.directory import ContractFile, open_directory
-from swarm.api.credentials import MEMBERSHIP_FILE, Membership, read_membership, save_membership
 from swarm.cli.worker.program import main
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.protocol.identity import open_identity, write_private
+from swarm.worker.api.credentials import MEMBERSHIP_FILE, Membership, read_membership, save_membership
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store
 from tests.swarm.worker.payments.test_voucher_checks import (

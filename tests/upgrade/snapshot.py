@@ -13,8 +13,8 @@ import msgspec
 from sqlalchemy import text
 
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.reader import MoneyReader
 from swarm.model import Status
 from swarm.wire.tasks import DEFAULT_EXPIRY_S
 

@@ -67,13 +67,13 @@ from rendezvous.ledger.ops import (
     TakeTurn,
 )
 from rendezvous.ledger.values import WorkerFacts, WorkerRef
+from rendezvous.policy.pauses import Scope
 from swarm.blocks import BlockStore
+from swarm.content.cid import raw_cid
 
 from rendezvous.directory import open_directory
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.pauses import Scope
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.model import Role, Settle, Status
 from swarm.wire import Requires

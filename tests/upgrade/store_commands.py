@@ -25,7 +25,7 @@ import psycopg
 
 from harness.scene import RootApi, until
 from harness.services.postgres import Postgres, find_binary
-from swarm.crawler.outputs.target import TABLE, read_target
+from swarm.apps.crawler.outputs.target import TABLE, read_target
 from tests.upgrade.recorded_site import PageHandler, RecordedSite
 from tests.upgrade.store_crawls import FUTURE_CLOCK, ROOT_OPTIONS, WORKER_OPTIONS, delete_machine_files
 

@@ -14,7 +14,7 @@ from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings
 from swarm.cli.commands import cli as swarm_cli
 from swarm.cli.worker import program as worker_program
-from swarm.process.settings import declared
+from swarm.system.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 from tests.upgrade.store_names import RECORDING
 

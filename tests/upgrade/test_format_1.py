@@ -21,9 +21,9 @@ from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate, migration_state
 from rendezvous.ledger.db.tables import metadata
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import Manifest, encode_manifest
 from swarm.errors import LedgerUnavailable
+from swarm.ipfs.cid import raw_cid
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime
 
 pytestmark = pytest.mark.slow

@@ -22,9 +22,9 @@ from harness.scene import AWAIT_NOBODY, Root, Scene, until
 from rendezvous.ledger.backup import restore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
+from rendezvous.ledger.money.ops import IntentKind, TxState
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import IntentKind, TxState
-from rendezvous.money.reader import MoneyReader
 from tests.upgrade import store_crawls as recorded
 from tests.upgrade.recordings import extract_recording
 from tests.upgrade.snapshot import Snapshot, check, skip_downtime, without_new_fields

@@ -6,14 +6,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from rendezvous.crawler.quality.recheck import _build_recheck_task
-from rendezvous.crawler.quality.run_sample import load_run
-from rendezvous.crawler.since import _build_earlier
-from rendezvous.ledger.crawler.crawl_reader import PreviousPageRow
-from rendezvous.ledger.crawler.run_reader import FinishedTask
+from rendezvous.apps.crawler.ledger.crawl_reader import PreviousPageRow
+from rendezvous.apps.crawler.ledger.run_reader import FinishedTask
+from rendezvous.apps.crawler.quality.recheck import _build_recheck_task
+from rendezvous.apps.crawler.quality.run_sample import load_run
+from rendezvous.apps.crawler.since import _build_earlier
+from swarm.apps.crawler.jobs.crawls import build_rules
+from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.content.manifest import Manifest, UrlOutcome
-from swarm.crawler.jobs.crawls import build_rules
-from swarm.crawler.jobs.definition import JobDefinition
 from swarm.wire import REQUEST_DIGEST_KEY, TaskView
 
 URL = "https://shop.example/"

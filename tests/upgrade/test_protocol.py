@@ -17,7 +17,7 @@ from tests.upgrade.releases import COMMITS
 #: The format of each release that changed the protocol. Never edit the digest of one that is in ``COMMITS``.
 DIGESTS = {"0.8.0": "8e6e9a065f5822d1"}
 #: Their structures are the messages, and the specs and results that those carry.
-PACKAGES = ("swarm.wire", "swarm.protocol", "swarm.content", "swarm.executors", "swarm.crawler.executors")
+PACKAGES = ("swarm.wire", "swarm.protocol", "swarm.content", "swarm.executors", "swarm.apps.crawler.executors")
 
 
 def list_structs():

@@ -16,8 +16,8 @@ import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene, until
 from swarm.content import dropin_format
-from swarm.content.cid import raw_cid
 from swarm.content.serialization.codec import Codec
+from swarm.ipfs.cid import raw_cid
 from tests.upgrade import releases
 from tests.upgrade.recordings import extract_recording
 from tests.upgrade.store_drop_ins import IN_PLACE, OUTPUT, install_metadata, interrupt, manage_hosts, start_program

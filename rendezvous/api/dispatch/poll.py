@@ -5,7 +5,7 @@ safely retry after losing one. Results are verified before they reach the ledger
 lease counts as still held. A slow store delays only the results and grants that need it. The ledger grants
 nothing to a late poll from a previous boot.
 
-A loaded root asks for larger polls, and an overloaded one postpones claims (see ``rendezvous.policy.load``).
+A loaded root asks for larger polls, and an overloaded one postpones claims (see ``rendezvous.ledger.policy.load``).
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ import msgspec
 
 from rendezvous.api.dispatch.marks import Marks
 from rendezvous.api.families.base import Baselines, Services
-from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
+from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
@@ -43,8 +43,8 @@ from rendezvous.ledger.models.ops import (
     SaveWorkerStatus,
     TaskOutcome,
 )
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received

@@ -17,7 +17,7 @@ from aiohttp import web
 
 from rendezvous.api.http.auth import Keys
 from rendezvous.api.http.request import Caller
-from rendezvous.policy.load import SLOW_S
+from rendezvous.ledger.policy.load import SLOW_S
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.errors import SwarmError
 from swarm.model import RefusalCode, TaskId

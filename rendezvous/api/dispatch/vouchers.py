@@ -14,9 +14,9 @@ import structlog
 
 from rendezvous.api.dispatch.acceptance import DigestSigner
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.money.ops import AdoptVoucher
+from rendezvous.ledger.money.reader import MoneyReader, VoucherPage, read_money
 from rendezvous.ledger.rollback import CheckVoucher
-from rendezvous.money.ops import AdoptVoucher
-from rendezvous.money.reader import MoneyReader, VoucherPage, read_money
 from swarm.errors import LedgerUnavailable, MalformedInput
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, voucher_digest, voucher_signer
 from swarm.model import Address, Wei

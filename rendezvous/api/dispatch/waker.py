@@ -26,7 +26,7 @@ from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.policy.families import choose_rules
+from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError

@@ -17,8 +17,8 @@ from swarm.model import JobId, Refusal, TaskId
 from swarm.wire import NewTask, Submission
 
 if TYPE_CHECKING:
-    from rendezvous.crawler import since
-    from rendezvous.crawler.quality import baselines
+    from rendezvous.apps.crawler import since
+    from rendezvous.apps.crawler.quality import baselines
 
 #: Services of the crawler, which other modules only pass on.
 Baselines: TypeAlias = "baselines.Baselines"

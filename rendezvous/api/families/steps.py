@@ -8,25 +8,25 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from rendezvous.api.families.base import Family, Review, Services, StoredForm
-from rendezvous.api.families.call import CallFamily
 from rendezvous.api.families.plugin import PluginFamily
+from rendezvous.apps.functions.family import CallFamily
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, LedgerEvent, Submit
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.families import CALL, PAGE, PLUGIN, FamilyRules, choose_rules
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.families import CALL, PAGE, PLUGIN, FamilyRules, choose_rules
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from swarm.errors import LedgerUnavailable
 from swarm.model import JobId, Refusal
-from swarm.process.lazy import lazy_instance
+from swarm.system.process.lazy import lazy_instance
 from swarm.wire import NewTask, Submission
 from swarm.wire.tasks import NO_HOST
 
 _FAMILIES: Final[Mapping[FamilyRules, Family]] = {
     CALL: CallFamily(),
     PLUGIN: PluginFamily(),
-    PAGE: lazy_instance("rendezvous.api.families.page:PageFamily"),
+    PAGE: lazy_instance("rendezvous.apps.crawler.family:PageFamily"),
 }
 
 

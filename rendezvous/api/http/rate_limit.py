@@ -15,7 +15,7 @@ import attrs
 from aiohttp import web
 
 from swarm.model import Refusal, RefusalCode
-from swarm.net.token_bucket import TokenBuckets
+from swarm.system.net.token_bucket import TokenBuckets
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address

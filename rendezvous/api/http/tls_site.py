@@ -16,8 +16,8 @@ from aiohttp.typedefs import Handler, Middleware
 
 from rendezvous.api.http.envelope import error_response
 from swarm.model import Refusal, RefusalCode
-from swarm.net.plain_http import PLAIN_HTTP_VARIABLE, to_https
-from swarm.urls.canonical import is_this_machine
+from swarm.system.net.plain_http import PLAIN_HTTP_VARIABLE, to_https
+from swarm.system.net.urls import is_this_machine
 
 log = structlog.get_logger()
 

@@ -1,4 +1,4 @@
-"""Request bodies that arrive in parts. ``swarm.api.parts`` describes the client's side."""
+"""Request bodies that arrive in parts. ``swarm.client.parts`` describes the client's side."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Final
 
 from cachetools import TTLCache
 
-from swarm.api.parts import UPLOAD_LOST
+from swarm.client.parts import UPLOAD_LOST
 from swarm.model import Refusal, RefusalCode
 
 #: The largest body that any endpoint accepts.

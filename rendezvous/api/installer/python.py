@@ -58,14 +58,14 @@ def ensure_archive(build: Build) -> Path:
         HostError: A package cannot be downloaded.
         OSError: The cache cannot be written.
     """
-    from swarm.dropin.hosts.downloads import ensure_cached  # slow to import
+    from swarm.apps.programs.hosts.downloads import ensure_cached  # slow to import
 
     return ensure_cached(f"python-{build.sha256}.tar.gz", functools.partial(write_archive, build.packages))
 
 
 def write_archive(packages: Mapping[str, str], path: Path) -> str:
     """Download and join some packages, and return the digest of the uncompressed archive."""
-    from swarm.dropin.hosts.downloads import download
+    from swarm.apps.programs.hosts.downloads import download
 
     digest = hashlib.sha256()
     with gzip.open(path, "wb", compresslevel=6) as archive:

@@ -53,7 +53,7 @@ async def download_python(server: ApiServer, call: Call) -> web.StreamResponse |
 
     The root gets each build from conda-forge when it is first requested, and keeps it in its cache.
     """
-    from swarm.dropin.hosts.shell import HostError  # slow to import
+    from swarm.apps.programs.hosts.shell import HostError  # slow to import
 
     build = next((build for build in read_builds().values() if build.sha256 == call.path("digest")), None)
     if build is None:

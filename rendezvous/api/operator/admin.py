@@ -17,7 +17,7 @@ from rendezvous.api.operator import rules
 from rendezvous.api.operator.rules import Change, RuleCall, Why, end, put
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Admit, FailByHand, OperationView, Revoke
-from rendezvous.policy.pauses import Pause as Paused
+from rendezvous.ledger.policy.pauses import Pause as Paused
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import CLOSE_REVOKED, Outcome
 from swarm.wire import Page, Request, Response, TaskIdText

@@ -27,14 +27,14 @@ from rendezvous.ledger.models.admin_ops import (
     SetAntiAffinity,
 )
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.policy.faults import is_scope, widen_scope
+from rendezvous.ledger.policy.pauses import Scope, check_paused, pauses_of
+from rendezvous.ledger.policy.quarantine import QUARANTINE_S
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.faults import is_scope, widen_scope
-from rendezvous.policy.pauses import Scope, check_paused, pauses_of
-from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.errors import MalformedInput
 from swarm.model import Refusal, RefusalCode
-from swarm.urls.canonical import host_of
+from swarm.system.net.urls import host_of
 from swarm.wire import DetailText, KindText, Page, Request, Response
 
 #: The name that pins the worker program itself. Any other name is a task kind.

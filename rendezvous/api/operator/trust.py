@@ -7,8 +7,8 @@ from typing import Final
 from rendezvous.alerts.watch import PRIVATE_JOB_WAITS, PRIVATE_RESULTS_EXPOSED
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.policy.privacy import STORE_HINT, TRUST_HINT
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.privacy import STORE_HINT, TRUST_HINT
 from swarm.errors import SwarmError
 from swarm.model import JobId, RefusalCode, Status
 from swarm.wire.workers import Stall

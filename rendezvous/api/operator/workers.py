@@ -19,9 +19,9 @@ from rendezvous.fleet.cores import Cores, count_cores
 from rendezvous.fleet.worker import NetworkStatus, Worker, WorkerState
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import NoteElsewhere, RemoveWorker
+from rendezvous.ledger.policy.versions import WORKER
 from rendezvous.ledger.readers.workers import SpotChecked
 from rendezvous.ledger.state.live_workers import LIVE_S
-from rendezvous.policy.versions import WORKER
 from swarm.content.calls import CODE_KIND, SENDER_LABEL_PREFIX, accepts_sender
 from swarm.errors import SwarmError
 from swarm.model import Refusal, RefusalCode

@@ -21,7 +21,7 @@ async def account(server: ApiServer, call: Call) -> AccountView:
     if (seen := server.chain_seen()) is not None:
         amounts["funds_wei"] = str(seen.wallet_wei + seen.escrow_wei)
     if ethereum is not None and caller.role is not Role.OPERATOR:
-        from rendezvous.money.reader import MoneyReader, read_money
+        from rendezvous.ledger.money.reader import MoneyReader, read_money
 
         allowance = await read_money(server.ledger, MoneyReader.allowance, caller.owner)
         amounts |= {"allowance_wei": str(allowance.granted_wei), "spent_wei": str(allowance.spent_wei)}

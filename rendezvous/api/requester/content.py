@@ -15,10 +15,10 @@ from msgspec import Meta
 
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
-from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import is_raw, parse_cid
 from swarm.content.manifest import decode_manifest
 from swarm.errors import MalformedInput
+from swarm.ipfs.car import CAR_TYPE, encode_car
+from swarm.ipfs.cid import is_raw, parse_cid
 from swarm.model import DISCARDED, Cid, Refusal, RefusalCode, TaskId
 from swarm.protocol.archives import uses_credentials
 from swarm.wire import MAX_CONTENTS_PER_CALL, RECOVERED_HEADER, CidText, Request, ResultView

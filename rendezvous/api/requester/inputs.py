@@ -5,8 +5,8 @@ from __future__ import annotations
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import job_not_found
-from swarm.content.car import read_car
-from swarm.content.cid import LEAF_BYTES, parse_cid
+from swarm.ipfs.car import read_car
+from swarm.ipfs.cid import LEAF_BYTES, parse_cid
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL

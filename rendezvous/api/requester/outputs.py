@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from rendezvous.policy.outputs import OWNER, AllowedOutput, find_allowed_output
+from rendezvous.ledger.policy.outputs import OWNER, AllowedOutput, find_allowed_output
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.protocol.deliveries import ScheduleOutput, expand_placeholders
 
@@ -34,7 +34,7 @@ def check_output(allowed: Sequence[AllowedOutput], output: ScheduleOutput, *, ow
     Raises:
         MalformedInput: It is not allowed, or cannot be written.
     """
-    from swarm.crawler.outputs.target import DATABASES, EXTENSIONS, FORMAT_NAMES, read_target
+    from swarm.apps.crawler.outputs.target import DATABASES, EXTENSIONS, FORMAT_NAMES, read_target
 
     location = expand_placeholders(output.location, datetime.now(UTC))
     if "{" in location:

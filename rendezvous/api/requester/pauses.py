@@ -6,7 +6,7 @@ from rendezvous.api.http.request import Call
 from rendezvous.api.requester.tasks import find_job
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import Pause, Resume
-from rendezvous.policy.pauses import Scope
+from rendezvous.ledger.policy.pauses import Scope
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.wire import JobView
 

@@ -17,8 +17,8 @@ from rendezvous.api.http.envelope import error_response
 from rendezvous.api.http.request import Call, Query
 from rendezvous.api.resources import ApiServer
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
+from rendezvous.ledger.policy.pauses import pauses_of
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.policy.pauses import pauses_of
 from swarm.errors import IpfsUnreachable, SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, Status
 from swarm.wire import Response

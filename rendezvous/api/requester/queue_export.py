@@ -17,9 +17,9 @@ from rendezvous.ledger.transfer.format import BulkRow, InputRow
 from rendezvous.ledger.transfer.snapshot import ExportedTask, read_jobs
 from rendezvous.store.manifests import load_manifests
 from rendezvous.store.port import RootStore
-from swarm.content.cid import links
-from swarm.content.frames import compress
 from swarm.content.manifest import Manifest
+from swarm.ipfs.cid import links
+from swarm.ipfs.frames import compress
 from swarm.model import Cid
 from swarm.wire import encode
 

@@ -21,17 +21,17 @@ from msgspec.structs import replace
 from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, check_task_dedupe_ttl, prepare
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.ops import PreparedTask, Submit
+from rendezvous.ledger.policy.privacy import PUBLIC_STORE
 from rendezvous.ledger.transfer.format import InputRow, State
 from rendezvous.ledger.transfer.restore import FinishImport, ImportedTask, RestoreTasks, SubmitEarlierExport
-from rendezvous.policy.privacy import PUBLIC_STORE
 from rendezvous.store.port import Content
-from swarm.content.cid import is_raw, verify_block
-from swarm.content.frames import decompress
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput
+from swarm.ipfs.cid import is_raw, verify_block
+from swarm.ipfs.frames import decompress
+from swarm.ipfs.pack_index import batched
 from swarm.model import CRAWL_KIND, TERMINAL, Cid, JobId, Refusal, RefusalCode, Status
 from swarm.queue.messages import parse_task
-from swarm.storage.pack_index import batched
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, NewTask, Seconds, TaskIdText, check_storable, decode
 
 #: By line number: whether the task was created, or why it was rejected. A task with several lines counts once.

@@ -25,13 +25,13 @@ from rendezvous.ledger.jobs.schedules import (
     StartRun,
 )
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.policy.schedules import Timing, due_after
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.tasks.privacy import check_privacy
-from rendezvous.policy.schedules import Timing, due_after
-from swarm.formatting.shell import quote
 from swarm.model import JobId, Refusal, RefusalCode, Role
 from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
+from swarm.system.text.shell import quote
 from swarm.wire import Page, Response, Submission, decode, encode
 
 #: The fields that determine when a schedule runs.

@@ -10,7 +10,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.reader import LedgerReader
 from swarm.content.task_names import name_task
-from swarm.formatting.ids import FULL_ID, shorten_address
+from swarm.system.text.ids import FULL_ID, shorten_address
 from swarm.wire import JobView, TaskView
 from swarm.wire.summaries import SearchMatch, SearchResults
 

@@ -26,11 +26,11 @@ from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.policy.families import choose_rules
+from rendezvous.ledger.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.tasks.privacy import needs_trust
 from rendezvous.ledger.tasks.submit import encode_context
-from rendezvous.policy.families import choose_rules
-from rendezvous.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
 from swarm.content.calls import CODE_KIND, read_bundle
 from swarm.content.login import ANONYMOUS, has_credentials
 from swarm.errors import MalformedInput
@@ -251,7 +251,7 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
 
 def _encode_options(options: RequestOptions, key: str) -> tuple[str, str]:
     """Validate request options, and return their digest and their JSON."""
-    from swarm.web.own_request import check_options  # a job of functions needs no client for sites
+    from swarm.apps.crawler.web.own_request import check_options  # a job of functions needs no client for sites
 
     check_options(options)
     encoded = encode(options)

@@ -17,23 +17,23 @@ from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.preparations import describe_preparations, find_preparation, list_preparations
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
+from rendezvous.apps.functions.ledger.calls import HeldCores
 from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
+from rendezvous.ledger.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
+from rendezvous.ledger.policy.families import choose_rules
+from rendezvous.ledger.policy.pauses import check_paused, pauses_of
+from rendezvous.ledger.policy.privacy import TRUST_HINT
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.readers.calls import HeldCores
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
-from rendezvous.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
-from rendezvous.policy.families import choose_rules
-from rendezvous.policy.pauses import check_paused, pauses_of
-from rendezvous.policy.privacy import TRUST_HINT
 from swarm.content.calls import CODE_KIND
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age
-from swarm.formatting.forecast import Forecast
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import age
+from swarm.system.text.forecast import Forecast
 from swarm.wire import (
     MAX_INT,
     MAX_TASKS_PER_SUBMISSION,
@@ -524,7 +524,7 @@ async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChange
 
     URLs that were skipped before and match the new rules are queued.
     """
-    from rendezvous.crawler.links import check_start
+    from rendezvous.apps.crawler.links import check_start
 
     start_error = check_start(call.body)
     if start_error is not None:

@@ -7,8 +7,8 @@ import msgspec
 from rendezvous.api.http.request import Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.credit import SetCreditName
-from swarm.formatting.names import is_printable_name, normalize_name
 from swarm.model import Refusal, RefusalCode
+from swarm.system.text.names import is_printable_name, normalize_name
 from swarm.wire.credit import CreditRequest, CreditView
 
 

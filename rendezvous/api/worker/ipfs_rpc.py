@@ -29,12 +29,12 @@ from aiohttp.http_exceptions import HttpProcessingError
 from rendezvous.api.http.integers import whole_number
 from rendezvous.store.port import RootStore
 from swarm import __version__
-from swarm.content.car import CAR_TYPE, CarReader
-from swarm.content.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, is_raw, parse_cid, raw_cid
-from swarm.content.walk import FileWalk
 from swarm.errors import PeerError, StoreFull, UnreachableError
+from swarm.ipfs.car import CAR_TYPE, CarReader
+from swarm.ipfs.cid import MAX_BLOCK_BYTES, FileBuilder, dag_pb_cid, is_raw, parse_cid, raw_cid
+from swarm.ipfs.kubo_rpc import NOT_FOUND
+from swarm.ipfs.walk import FileWalk
 from swarm.model import AGENT, Cid, Refusal, RefusalCode
-from swarm.storage.kubo_rpc import NOT_FOUND
 
 log = structlog.get_logger()
 

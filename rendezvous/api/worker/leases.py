@@ -20,7 +20,7 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.errors import task_not_found
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.ops import FailedItem, LeaseRef, PollResult, ProcessPoll
-from rendezvous.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.store.verify import verify_all
 from swarm.model import Refusal
 from swarm.protocol.poll import CompletionProof, Done, Grant, Outcome

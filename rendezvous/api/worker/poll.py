@@ -33,8 +33,8 @@ from rendezvous.api.versions import check_worker
 from rendezvous.fleet.duplicates import MAX_COPIES, RETRY_AFTER_S
 from rendezvous.fleet.worker import Worker
 from rendezvous.store.received import NOTHING_RECEIVED, receive_bundle
-from swarm.content.bundle import BUNDLE_PREFIX, read_bundle
 from swarm.errors import MalformedInput
+from swarm.ipfs.bundle import BUNDLE_PREFIX, read_bundle
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_POLL_BYTES, decode

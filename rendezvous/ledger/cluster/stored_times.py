@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from rendezvous.ledger.db.writer import Sql, Writer
-from rendezvous.policy.schedules import Timing, due_after
+from rendezvous.ledger.policy.schedules import Timing, due_after
 
 Columns = Mapping[str, Sequence[str]]
 

@@ -19,7 +19,7 @@ from rendezvous.ledger.db.sqlite import (
     parse_plain_location,
 )
 from swarm.errors import ConfigurationError
-from swarm.storage.sqlite_file import connect_durably
+from swarm.system.files.sqlite_file import connect_durably
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

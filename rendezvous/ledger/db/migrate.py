@@ -22,8 +22,8 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import list_error_types, list_location_options, name_of, unavailable
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE, SqliteEngine, enable_auto_vacuum
 from swarm.errors import ConfigurationError, LedgerUnavailable
-from swarm.process.portable import sync_file
-from swarm.storage.sqlite_file import connect_durably
+from swarm.system.files.sqlite_file import connect_durably
+from swarm.system.process.portable import sync_file
 
 if TYPE_CHECKING:
     import sqlalchemy as sa

@@ -15,7 +15,7 @@ from sqlalchemy import (
 
 from rendezvous.ledger.db.schema import Number, metadata, partial
 
-# ── chain state (see ``rendezvous.money.ops``); rows are never deleted ───────────────────────────────────────────────
+# ── chain state (see ``rendezvous.ledger.money.ops``); rows are never deleted ─────────────────────────────────────────
 
 intents = Table(
     "intents",
@@ -213,7 +213,7 @@ gas_charges = Table(
     Column("at", Double, nullable=False),
 )
 
-#: The ether and gas that paid tasks may still use. See ``rendezvous.money.headroom``.
+#: The ether and gas that paid tasks may still use. See ``rendezvous.ledger.money.headroom``.
 spending_limits = Table(
     "spending_limits",
     metadata,

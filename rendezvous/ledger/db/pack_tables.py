@@ -1,4 +1,4 @@
-"""The index of an S3 store (see ``swarm.storage.pack_index``). The ledger's writer never touches these tables."""
+"""The index of an S3 store (see ``swarm.ipfs.pack_index``). The ledger's writer never touches these tables."""
 
 from __future__ import annotations
 

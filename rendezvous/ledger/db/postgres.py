@@ -29,7 +29,7 @@ from sqlalchemy.exc import ArgumentError, DisconnectionError, NoSuchModuleError,
 from rendezvous.ledger.db.errors import name_of, unavailable
 from rendezvous.ledger.db.hosts import follow_primary
 from swarm.errors import ConfigurationError
-from swarm.process.extras import install_hint
+from swarm.system.process.extras import install_hint
 
 #: The NOTIFY channel that carries the last event ID of each committed group.
 CHANNEL: Final = "swarm_ledger"

@@ -16,7 +16,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final, NamedTuple
 
-from swarm.storage.sqlite_file import FULL_SYNC, connect_durably
+from swarm.system.files.sqlite_file import FULL_SYNC, connect_durably
 
 #: The time a statement waits for another process's lock on the database.
 BUSY_TIMEOUT_MS: Final = 5_000

@@ -80,7 +80,7 @@ requesters = Table(
     sqlite_with_rowid=False,
 )
 
-#: What each job holds on each worker (``rendezvous.policy.shares.Holding``).
+#: What each job holds on each worker (``rendezvous.ledger.policy.shares.Holding``).
 holdings = Table(
     "holdings",
     metadata,
@@ -154,7 +154,7 @@ tasks = Table(
     Column("on_chain", Double),
     Column("paid", Double),
     Column("refunded", Double),
-    #: The sort key within a queue, combining priority and age (``rendezvous.policy.order.rank``).
+    #: The sort key within a queue, combining priority and age (``rendezvous.ledger.policy.order.rank``).
     Column("rank", Double, nullable=False, server_default=text("0")),
     #: The run time that the worker reported with the result of a task without URLs.
     Column("ran_s", Double),
@@ -372,7 +372,7 @@ job_fields = Table(
     Column("job", Number, primary_key=True, autoincrement=False),
     #: Shared by all runs of the same crawl. Empty until the first page has been analysed.
     Column("run", String, nullable=False),
-    #: ``rendezvous.policy.crawler.field_counts.FieldCounts``, packed.
+    #: ``rendezvous.apps.crawler.policy.field_counts.FieldCounts``, packed.
     Column("counts", LargeBinary, nullable=False),
     #: ``pause`` if a warning pauses the job.
     Column("on_drop", String),
@@ -698,7 +698,7 @@ job_samples = Table(
     sqlite_with_rowid=False,
 )
 
-#: A histogram of task durations per kind, with the buckets of ``rendezvous.policy.leases``.
+#: A histogram of task durations per kind, with the buckets of ``rendezvous.ledger.policy.leases``.
 durations = Table(
     "durations",
     metadata,

@@ -23,7 +23,7 @@ import orjson
 
 from rendezvous.ledger.db.errors import StatementFailed, is_database_failure, is_guard, list_error_types, unavailable
 from swarm.errors import SwarmError
-from swarm.process.portable import sync_file
+from swarm.system.process.portable import sync_file
 
 if TYPE_CHECKING:
     from rendezvous.ledger.db.engine import LedgerEngine

@@ -17,13 +17,13 @@ from rendezvous.errors import job_not_found
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
+from rendezvous.ledger.policy.privacy import PUBLIC_STORE
 from rendezvous.ledger.state.storage_limits import add_usage, find_limit
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id
-from rendezvous.policy.privacy import PUBLIC_STORE
 from swarm.content.calls import Call
-from swarm.content.cid import MAX_BLOCK_BYTES
 from swarm.content.manifest import ContentRef
+from swarm.ipfs.cid import MAX_BLOCK_BYTES
 from swarm.model import Cid, JobId, Refusal, RefusalCode, TaskId
 
 _RECORDED: Final = Sql("""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.models.ops import TaskOutcome
-from rendezvous.policy.affinity import ProfileState
-from rendezvous.policy.pauses import Scope
+from rendezvous.ledger.policy.affinity import ProfileState
+from rendezvous.ledger.policy.pauses import Scope
 from swarm.model import Address, Refusal, Role, TaskId, Wei
 
 # ── operator actions ──────────────────────────────────────────────────────────────────────────────────────────────

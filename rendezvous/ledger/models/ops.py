@@ -13,8 +13,8 @@ import msgspec
 from msgspec import field
 
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.families import PLUGIN, FamilyRules
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.families import PLUGIN, FamilyRules
 from swarm.content.calls import CODE_KIND
 from swarm.content.manifest import ContentRef, Look
 from swarm.content.outlinks import Fingerprint
@@ -212,7 +212,7 @@ class DoneItem(Value, frozen=True, kw_only=True):
     may_be_misread: bool = False
     #: The mismatch casts doubt on the worker's earlier pages in the job, if there are more than this number.
     checked_pages: int | None = None
-    #: The extracted fields (``rendezvous.policy.spot_checks.View``), if a second worker must confirm the result.
+    #: The extracted fields (``rendezvous.ledger.policy.spot_checks.View``), if a second worker must confirm the result.
     waits: dict[str, str] | None = None
     #: The fences of the grants whose results agreed, and of those that were outvoted.
     agreed: tuple[int, ...] = ()
@@ -314,7 +314,7 @@ class TaskOutcome(Value, frozen=True, kw_only=True):
     task: TaskId
     fence: int
     outcome: Status | Refusal
-    #: Set if a result has earned a reward. See ``rendezvous.money.ious``.
+    #: Set if a result has earned a reward. See ``rendezvous.ledger.money.ious``.
     iou: str | None = None
 
 

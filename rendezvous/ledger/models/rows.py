@@ -11,8 +11,8 @@ import orjson
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import PreparedTask
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.resources import read_resources
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.resources import read_resources
 from swarm.model import JobId, Settle, Status, TaskId
 from swarm.wire import Requires, TaskBody
 

@@ -11,10 +11,10 @@ from typing import Any, Final
 import attrs
 
 from rendezvous.ledger.db.reading import Reader, parse_cursor
+from rendezvous.ledger.policy.faults import SCOPE_SEPARATOR
+from rendezvous.ledger.policy.rate_limit import Bucket
 from rendezvous.ledger.state.hosts import bucket_of
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.faults import SCOPE_SEPARATOR
-from rendezvous.policy.rate_limit import Bucket
 from swarm.model import TaskId
 from swarm.wire.tasks import NO_HOST
 

@@ -11,14 +11,14 @@ import attrs
 import orjson
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
+from rendezvous.ledger.policy.pauses import THE_IMPORT
 from rendezvous.ledger.readers.hosts import MAX_COUNT
 from rendezvous.ledger.readers.lazy import LazyRunReader
-from rendezvous.policy.pauses import THE_IMPORT
 from swarm.content.task_names import name_result
-from swarm.formatting.forecast import Sample
-from swarm.formatting.ids import PART_OF_ID
-from swarm.formatting.names import fold_name, normalize_name
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
+from swarm.system.text.forecast import Sample
+from swarm.system.text.ids import PART_OF_ID
+from swarm.system.text.names import fold_name, normalize_name
 from swarm.wire import MAX_INT, JobView, Page
 from swarm.wire.jobs import MAX_SILENCE_S
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
-from rendezvous.ledger.tasks.repaired_results import RepairedResultReader
+from rendezvous.apps.crawler.ledger.repaired_results import RepairedResultReader
 
 #: The methods that ``RunReader`` adds to ``RepairedResultReader``.
 _NAMES: Final = """
@@ -22,13 +22,13 @@ class _LazyMethod:
         self._name = name
 
     def __get__(self, reader: object, owner: type) -> Any:
-        from rendezvous.ledger.crawler.run_reader import RunReader
+        from rendezvous.apps.crawler.ledger.run_reader import RunReader
 
         return getattr(RunReader, self._name).__get__(reader, owner)
 
 
 if TYPE_CHECKING:
-    from rendezvous.ledger.crawler.run_reader import RunReader
+    from rendezvous.apps.crawler.ledger.run_reader import RunReader
 
     LazyRunReader = RunReader
 else:

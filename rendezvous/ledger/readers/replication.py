@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from rendezvous.ledger.db.reading import Reader
-from rendezvous.policy.replication import Replication
+from rendezvous.ledger.policy.replication import Replication
 
 #: Without ``pg_read_all_stats``, a user sees a client's name but not whether it replays the WAL. These programs don't.
 _BACKUP_TOOLS: Final = ("pg_basebackup", "pg_receivewal", "barman_receive_wal", "barman_streaming_backup", "wal-g")

@@ -16,9 +16,9 @@ from rendezvous.ledger.models.admin_ops import (
 )
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_losses, decode_requirements
+from rendezvous.ledger.policy.affinity import state_of
+from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.state.rules import CODE_SENDERS, context_of
-from rendezvous.policy.affinity import state_of
-from rendezvous.policy.eligibility import Requirements
 from swarm.content.calls import KIND_PREFIX
 from swarm.model import Address, JobId
 from swarm.wire import MAX_INT

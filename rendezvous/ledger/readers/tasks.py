@@ -9,8 +9,8 @@ from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
 from rendezvous.ledger.readers.lazy import LazyRunReader
-from swarm.formatting.ids import PART_OF_ID
 from swarm.model import TERMINAL, JobId, Status, TaskId
+from swarm.system.text.ids import PART_OF_ID
 from swarm.wire import EventView, Page, TaskView
 
 

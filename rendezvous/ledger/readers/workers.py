@@ -15,11 +15,11 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import decode_losses, decode_requirements
 from rendezvous.ledger.models.views import seen_worker
+from rendezvous.ledger.policy.spot_checks import WINDOW_S, Sighting
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.suspension import is_key_suspended
 from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
-from rendezvous.policy.spot_checks import WINDOW_S, Sighting
 from swarm.model import Address, JobId, Reason, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
 

@@ -16,13 +16,9 @@ import attrs
 
 from rendezvous.ledger.db.writer import Sql, open_writer
 from rendezvous.ledger.models.rows import TaskRow, encode_requirements
-from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.context import TransactionContext
-from rendezvous.ledger.state.job_queues import JobQueues
-from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S, Tokens
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.programs import LocalPrograms
-from rendezvous.policy.rate_limit import (
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.programs import LocalPrograms
+from rendezvous.ledger.policy.rate_limit import (
     HOST_BURST,
     Bucket,
     new_bucket,
@@ -31,6 +27,10 @@ from rendezvous.policy.rate_limit import (
     tokens_now,
     update_in_flight,
 )
+from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.context import TransactionContext
+from rendezvous.ledger.state.job_queues import JobQueues
+from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE, RETRY_AFTER_S, Tokens
 from swarm.model import Status
 from swarm.wire.tasks import NO_HOST
 

@@ -17,10 +17,10 @@ import attrs
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.rate_limit import FOREVER
+from rendezvous.ledger.policy.shares import Holding
 from rendezvous.ledger.state.context import TransactionContext
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.rate_limit import FOREVER
-from rendezvous.policy.shares import Holding
 from swarm.model import JobId
 
 DAY_S: Final = 86_400

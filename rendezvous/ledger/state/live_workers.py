@@ -12,12 +12,12 @@ from typing import Final
 from cachetools import LRUCache
 
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.blame import JobEvidence, SiteEvidence
-from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
-from rendezvous.policy.order import Shares
-from rendezvous.policy.programs import LocalPrograms
-from rendezvous.policy.resources import RoomKeepers
-from rendezvous.policy.versions import WORKER
+from rendezvous.ledger.policy.blame import JobEvidence, SiteEvidence
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_requirements
+from rendezvous.ledger.policy.order import Shares
+from rendezvous.ledger.policy.programs import LocalPrograms
+from rendezvous.ledger.policy.resources import RoomKeepers
+from rendezvous.ledger.policy.versions import WORKER
 
 #: A worker is live for three 10-second heartbeat intervals after its last poll.
 LIVE_S: Final = 30.0

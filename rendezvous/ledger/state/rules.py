@@ -16,18 +16,18 @@ import orjson
 from rendezvous.ledger.db.counters import SUSPENDED_BEFORE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.policy.affinity import Context, ContextKind, ProfileState, add_challenge, state_of
+from rendezvous.ledger.policy.budget import MAX_BUDGET
+from rendezvous.ledger.policy.egress import Flag
+from rendezvous.ledger.policy.eligibility import Contexts, OperatorRules, Requirements
+from rendezvous.ledger.policy.faults import SCOPE_SEPARATOR, is_scope
+from rendezvous.ledger.policy.pauses import Pause, Scope, pauses_of
+from rendezvous.ledger.policy.quarantine import CLEAN, HostRecord, effective_record
 from rendezvous.ledger.state.context import TransactionContext
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.policy.affinity import Context, ContextKind, ProfileState, add_challenge, state_of
-from rendezvous.policy.budget import MAX_BUDGET
-from rendezvous.policy.egress import Flag
-from rendezvous.policy.eligibility import Contexts, OperatorRules, Requirements
-from rendezvous.policy.faults import SCOPE_SEPARATOR, is_scope
-from rendezvous.policy.pauses import Pause, Scope, pauses_of
-from rendezvous.policy.quarantine import CLEAN, HostRecord, effective_record
 from swarm.content.calls import CODE_KIND
-from swarm.formatting.shell import quote
 from swarm.model import Address, Refusal, RefusalCode
+from swarm.system.text.shell import quote
 
 # Keys in the ``counters`` table.
 OPERATION: Final = "act"  # audit log entries

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import attrs
 import structlog
 
-from rendezvous.policy.rate_limit import Bucket
+from rendezvous.ledger.policy.rate_limit import Bucket
 from swarm.errors import ConfigurationError, QueueUnreachable
 
 if TYPE_CHECKING:

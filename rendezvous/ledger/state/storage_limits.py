@@ -16,8 +16,8 @@ from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import Submit
 from rendezvous.ledger.models.rows import encode_body
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.formatting.sizes import format_bytes
 from swarm.model import JobId, Refusal, RefusalCode
+from swarm.system.text.sizes import format_bytes
 
 #: About what a task's rows, indexes and history take in the ledger, apart from its body.
 TASK_OVERHEAD_BYTES: Final = 500

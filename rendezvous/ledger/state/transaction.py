@@ -23,6 +23,7 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.models.views import actor_name
+from rendezvous.ledger.policy import leases
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hooks import Money, PaidTransition
 from rendezvous.ledger.state.hosts import Hosts
@@ -30,7 +31,6 @@ from rendezvous.ledger.state.job_queues import DAY_S, JobQueues
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.rules import RuleCache
 from rendezvous.ledger.state.shared_rate_limit import Tokens
-from rendezvous.policy import leases
 from swarm.errors import SwarmError
 from swarm.model import TERMINAL, TRANSITIONS, Actor, Status, TaskId, Transition
 from swarm.wire import RequestOptions
@@ -173,7 +173,7 @@ DURATIONS: Final = Sql("SELECT bucket, samples FROM durations WHERE kind = :kind
 
 
 class MoneyPackage(Protocol):
-    """The interface of ``rendezvous.money.hooks``."""
+    """The interface of ``rendezvous.ledger.money.hooks``."""
 
     #: The handlers of the payment operations.
     OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
@@ -183,7 +183,7 @@ class MoneyPackage(Protocol):
 
 def load_money() -> MoneyPackage:
     """Import the payment package on demand."""
-    return cast(MoneyPackage, import_module("rendezvous.money.hooks"))
+    return cast(MoneyPackage, import_module("rendezvous.ledger.money.hooks"))
 
 
 class IllegalTransition(SwarmError):

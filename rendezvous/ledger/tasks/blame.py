@@ -1,4 +1,4 @@
-"""Second opinions on pages and failures that a worker may have caused. ``rendezvous.policy.blame`` has the evidence.
+"""Second opinions on pages and failures that a worker may have caused. ``ledger.policy.blame`` has the evidence.
 
 A completed task is final: its rows are streamed and its reward is paid at once. An unusual page is therefore judged
 before it is accepted. Its worker keeps it while other pages may still explain it, and otherwise the task moves to
@@ -18,10 +18,14 @@ from typing import Any, Final
 import orjson
 from msgspec.structs import replace
 
+from rendezvous.apps.crawler.ledger.request_options import request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow
+from rendezvous.ledger.policy.blame import MAX_ENTRIES, Case, JobEvidence, Layout, SiteEvidence, compute_quarantine_s
+from rendezvous.ledger.policy.quarantine import start_quarantine
+from rendezvous.ledger.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.rules import QUARANTINE
@@ -29,10 +33,6 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import HAS_NO_PAGE, release_task, restore_rank
 from rendezvous.ledger.tasks.quarantine import POLICY
 from rendezvous.ledger.tasks.replay import replay_task
-from rendezvous.ledger.tasks.request_options import request_of
-from rendezvous.policy.blame import MAX_ENTRIES, Case, JobEvidence, Layout, SiteEvidence, compute_quarantine_s
-from rendezvous.policy.quarantine import start_quarantine
-from rendezvous.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from swarm.content.manifest import Look, is_look_key
 from swarm.model import (
     CRAWL_KIND,

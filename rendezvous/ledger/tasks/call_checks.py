@@ -17,12 +17,12 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import DoneItem, FailedItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
+from rendezvous.ledger.policy.retry import PASSED_OVER_S, allows_retry
+from rendezvous.ledger.policy.spot_checks import MAX_WORKERS, Sighting, View, compare, refetch_rate
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.faults import has_other_worker
 from rendezvous.ledger.tasks.spot_checks import fail_disputed, hold_for_confirmation, reset_streaks
-from rendezvous.policy.retry import PASSED_OVER_S, allows_retry
-from rendezvous.policy.spot_checks import MAX_WORKERS, Sighting, View, compare, refetch_rate
 from swarm.model import Actor, Address, Refusal, Status
 
 HELD_RUNS: Final = Sql("""

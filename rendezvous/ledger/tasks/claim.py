@@ -14,23 +14,23 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
+from rendezvous.apps.crawler.ledger.cookies import attach_secrets
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import Assign, Assigned, Granted, PollResult, ProcessPoll, TaskOutcome
 from rendezvous.ledger.models.rows import TaskRow, task_body
+from rendezvous.ledger.policy.leases import MIN_LEASE_S
+from rendezvous.ledger.policy.pauses import check_paused
+from rendezvous.ledger.policy.rate_limit import effective_rate
 from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_live, not_found
 from rendezvous.ledger.tasks.blame import list_own_exclusions
-from rendezvous.ledger.tasks.cookies import attach_secrets
 from rendezvous.ledger.tasks.failures import expire, fail_if_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
 from rendezvous.ledger.tasks.renewals import may_resume, postpone_expiry, regrant_with_same_fence, renew_lease
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.ledger.tasks.worker_shares import is_divided
-from rendezvous.policy.leases import MIN_LEASE_S
-from rendezvous.policy.pauses import check_paused
-from rendezvous.policy.rate_limit import effective_rate
 from swarm.content.calls import CODE_KIND, LOCAL_KIND, is_call
 from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms

@@ -16,6 +16,13 @@ from msgspec.structs import replace
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import decode_requirements, encode_requirements
+from rendezvous.ledger.policy.claim_limits import check_calls, is_host_full
+from rendezvous.ledger.policy.egress import check_egress
+from rendezvous.ledger.policy.eligibility import Candidate, Requirements, WorkerFacts, decide
+from rendezvous.ledger.policy.privacy import PUBLIC_STORE_HOLD
+from rendezvous.ledger.policy.quarantine import check_record
+from rendezvous.ledger.policy.rate_limit import Bucket
+from rendezvous.ledger.policy.resources import Usage
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.rules import RECORD, budget_of
@@ -26,13 +33,6 @@ from rendezvous.ledger.tasks.faults import check_faults, has_better_worker, is_s
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
-from rendezvous.policy.claim_limits import check_calls, is_host_full
-from rendezvous.policy.egress import check_egress
-from rendezvous.policy.eligibility import Candidate, Requirements, WorkerFacts, decide
-from rendezvous.policy.privacy import PUBLIC_STORE_HOLD
-from rendezvous.policy.quarantine import check_record
-from rendezvous.policy.rate_limit import Bucket
-from rendezvous.policy.resources import Usage
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import JobId, Refusal
 from swarm.wire import MAX_INT

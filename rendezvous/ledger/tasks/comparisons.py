@@ -6,8 +6,8 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.policy.outvotes import MAX_OTHER_FETCHES, MAX_OWN_FETCHES, Fetch, Verdict, has_broken_parser
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.outvotes import MAX_OTHER_FETCHES, MAX_OWN_FETCHES, Fetch, Verdict, has_broken_parser
 
 INSERT_FETCH: Final = Sql("""
     INSERT INTO comparisons (fence, job, host, worker, is_first, is_misread, at)

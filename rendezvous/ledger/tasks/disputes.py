@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import WorkerRow
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.quarantine import check_record
+from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.quarantine import check_record
-from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import Refusal, RefusalCode
 
 

@@ -11,12 +11,12 @@ from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
 from rendezvous.ledger.models.rows import decode_requirements
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import READY_REQUIREMENTS, ReadyTasks
-from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from swarm.model import Refusal, TaskId
 
 COUNTERS: Final = Sql("SELECT name, value FROM counters")

@@ -11,10 +11,8 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import Loss, TaskRow
-from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.quarantine import record_lost_lease
-from rendezvous.policy.order import rank
-from rendezvous.policy.retry import (
+from rendezvous.ledger.policy.order import rank
+from rendezvous.ledger.policy.retry import (
     MAX_HANDOVERS,
     MAX_NEW_SUSPECTS,
     PASSED_OVER_S,
@@ -22,6 +20,8 @@ from rendezvous.policy.retry import (
     counts_restart,
     is_suspect,
 )
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
 HAS_NO_PAGE: Final = Sql("""

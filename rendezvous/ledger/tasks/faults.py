@@ -1,4 +1,4 @@
-"""The routing of calls around the workers that fail them. ``rendezvous.policy.faults`` has the rules."""
+"""The routing of calls around the workers that fail them. ``rendezvous.ledger.policy.faults`` has the rules."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, decode_requirements, task_body
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.faults import MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S, Event, FaultRecord
+from rendezvous.ledger.policy.hours import check_hours
+from rendezvous.ledger.policy.quarantine import QUARANTINE_S, WINDOW_S
+from rendezvous.ledger.policy.versions import check_approved
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.faults import MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S, Event, FaultRecord
-from rendezvous.policy.hours import check_hours
-from rendezvous.policy.quarantine import QUARANTINE_S, WINDOW_S
-from rendezvous.policy.versions import check_approved
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.model import Actor, Reason, Refusal, RefusalCode
 from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line

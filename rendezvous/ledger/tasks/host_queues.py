@@ -17,13 +17,13 @@ from typing import Any, Final
 import attrs
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.policy.claim_limits import CONNECTED_BONUS_S
+from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.job_queues import JobState
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.claimants import Claimants
 from rendezvous.ledger.tasks.worker_shares import Head, Heap
-from rendezvous.policy.claim_limits import CONNECTED_BONUS_S
-from rendezvous.policy.eligibility import Requirements
 from swarm.wire.workers import TaskFilter
 
 #: Each read of a queue goes this many times deeper than the last, so a claim needs only a few reads.

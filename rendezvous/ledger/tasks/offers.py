@@ -14,13 +14,13 @@ from typing import Final
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.ledger.state.hosts import HostState
 from rendezvous.ledger.state.job_queues import JobState
 from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import READY_REQUIREMENTS, ReadyTasks
-from rendezvous.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from swarm.model import TaskId
 from swarm.wire import MAX_OFFERS_PER_MESSAGE, Offer
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from rendezvous.ledger.models.ops import Submit
-from rendezvous.policy.privacy import StoreAccess, check_private_job
+from rendezvous.ledger.policy.privacy import StoreAccess, check_private_job
 from swarm.content.credentials import find_credential
 from swarm.model import Refusal
 from swarm.wire import RequestOptions

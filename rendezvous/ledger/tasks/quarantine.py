@@ -1,6 +1,6 @@
 """Handling of block reports, automatic quarantines and claim budgets.
 
-This module applies the ``quarantine``, ``egress`` and ``budget`` rules from ``rendezvous.policy`` to the ledger.
+This module applies the ``quarantine``, ``egress`` and ``budget`` rules from ``rendezvous.ledger.policy`` to the ledger.
 """
 
 from __future__ import annotations
@@ -9,12 +9,9 @@ import attrs
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
-from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy import budget
-from rendezvous.policy.egress import FLAGGED_AFTER, are_different_networks
-from rendezvous.policy.quarantine import (
+from rendezvous.ledger.policy import budget
+from rendezvous.ledger.policy.egress import FLAGGED_AFTER, are_different_networks
+from rendezvous.ledger.policy.quarantine import (
     CLEAN,
     REQUEUE_RESTRICTION_S,
     WINDOW_S,
@@ -28,7 +25,10 @@ from rendezvous.policy.quarantine import (
     should_quarantine,
     start_quarantine,
 )
-from rendezvous.policy.rate_limit import slow_down
+from rendezvous.ledger.policy.rate_limit import slow_down
+from rendezvous.ledger.state.audit_log import log_action
+from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
+from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import Actor, Status, TaskId, Transition
 
 #: The actor name for automatic actions in the audit log.

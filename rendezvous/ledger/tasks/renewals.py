@@ -10,11 +10,11 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.policy.leases import call_lease_s
+from rendezvous.ledger.policy.retry import longest_call_hold_s, longest_hold_s
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_assignee, is_resumable
 from rendezvous.ledger.tasks.failures import reconsider_passed_over
-from rendezvous.policy.leases import call_lease_s
-from rendezvous.policy.retry import longest_call_hold_s, longest_hold_s
 from swarm.model import Actor, Status, Transition
 from swarm.wire.tasks import MAX_RUN_S, NO_HOST
 

@@ -23,6 +23,7 @@ from rendezvous.ledger.models.ops import (
     TaskOutcome,
 )
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
+from rendezvous.ledger.policy.slow_hosts import SLOW_S
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import (
     check_lease,
@@ -58,8 +59,8 @@ from rendezvous.ledger.tasks.spot_checks import (
     reset_streaks,
 )
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
-from rendezvous.policy.slow_hosts import SLOW_S
 from swarm.content.calls import RESULT_KEY
+from swarm.content.capture import NO_ROUTE
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
     DUPLICATE,
@@ -75,7 +76,6 @@ from swarm.model import (
     Transition,
 )
 from swarm.stored_text import MOVED_DETAIL, add_unchecked_pages, read_unchecked_pages
-from swarm.web.capture import NO_ROUTE
 from swarm.wire.codec import fit_report
 
 #: The number of boot IDs stored per worker. A late poll from an earlier boot must not take the current boot's leases.

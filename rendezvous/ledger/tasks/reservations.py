@@ -1,7 +1,7 @@
 """Reservations of tasks for the workers that kept their results across a restore, so that no page is fetched twice.
 
 A reservation ends when its worker reports or leaves, or after ``RESERVED_S``. Tasks that were already paid have
-reservations of their own, which only the operator can end (``rendezvous.money.recovery``).
+reservations of their own, which only the operator can end (``rendezvous.ledger.money.recovery``).
 """
 
 from __future__ import annotations

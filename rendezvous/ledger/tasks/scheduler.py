@@ -12,17 +12,8 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
-from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.job_queues import JobState
-from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, WAITS_FOR_NONCE
-from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.claimants import Claimant, Claimants
-from rendezvous.ledger.tasks.faults import awaits_proven_worker, is_suspected
-from rendezvous.ledger.tasks.host_queues import HostQueues, QueueCursor
-from rendezvous.ledger.tasks.report import PollState
-from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
-from rendezvous.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
-from rendezvous.policy.eligibility import (
+from rendezvous.ledger.policy.claim_limits import are_plugins_full, check_calls, check_max_per_worker, is_browser_full
+from rendezvous.ledger.policy.eligibility import (
     IS_INSTALLING,
     OTHER_SENDERS,
     Requirements,
@@ -32,9 +23,18 @@ from rendezvous.policy.eligibility import (
     check_vouchers,
     check_wage,
 )
-from rendezvous.policy.resources import check_size
-from swarm.formatting.counts import number_of
+from rendezvous.ledger.policy.resources import check_size
+from rendezvous.ledger.state.hosts import HostState
+from rendezvous.ledger.state.job_queues import JobState
+from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, PAID_WORK_WAITS, WAITS_FOR_NONCE
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.claimants import Claimant, Claimants
+from rendezvous.ledger.tasks.faults import awaits_proven_worker, is_suspected
+from rendezvous.ledger.tasks.host_queues import HostQueues, QueueCursor
+from rendezvous.ledger.tasks.report import PollState
+from rendezvous.ledger.tasks.worker_shares import Head, Heap, HeapEntry
 from swarm.model import Refusal, RefusalCode, Status
+from swarm.system.text.counts import number_of
 
 #: The number of paused or underpaid tasks that one transaction may set aside, in tens of milliseconds.
 MAX_PARKED: Final = 1_000

@@ -12,10 +12,10 @@ from typing import Final
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.slow_hosts import SLOW_FOR_S, SLOW_S, SOON_S, is_slow, next_share
 from rendezvous.ledger.state.rules import SLOW
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S, SOON_S, is_slow, next_share
 from swarm.wire.tasks import NO_HOST
 
 #: The maximum number of hosts whose moving average is tracked.

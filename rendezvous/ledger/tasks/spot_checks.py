@@ -3,7 +3,7 @@
 A result that fails its check is rejected, and another worker retries the task. A result that is selected for refetching
 is held back with its reward, and the task is funded again for the next fetch. The last fetch completes the task.
 
-``rendezvous.api.families.spot_checks`` performs the checks, and ``rendezvous.policy.spot_checks`` has the rules.
+``rendezvous.apps.crawler.spot_checks`` performs the checks, and ``rendezvous.ledger.policy.spot_checks`` has the rules.
 Repeated function calls are decided in ``call_checks``.
 """
 
@@ -18,13 +18,7 @@ import orjson
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
-from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
-from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
-from rendezvous.ledger.tasks.failures import release_task
-from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
-from rendezvous.policy.outvotes import (
+from rendezvous.ledger.policy.outvotes import (
     PAUSE_S,
     Verdict,
     forfeits_reward,
@@ -32,15 +26,21 @@ from rendezvous.policy.outvotes import (
     needs_pause,
     returns_wrong_results,
 )
-from rendezvous.policy.quarantine import CLEAN, start_quarantine
-from rendezvous.policy.retry import PASSED_OVER_S
-from rendezvous.policy.spot_checks import (
+from rendezvous.ledger.policy.quarantine import CLEAN, start_quarantine
+from rendezvous.ledger.policy.retry import PASSED_OVER_S
+from rendezvous.ledger.policy.spot_checks import (
     BAN_S,
     WINDOW_S,
     should_ban,
     streak_after_failed_check,
     streak_after_outvoted,
 )
+from rendezvous.ledger.state.audit_log import log_action
+from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
+from rendezvous.ledger.tasks.failures import release_task
+from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 from swarm.stored_text import add_unchecked_pages, read_unchecked_pages
 

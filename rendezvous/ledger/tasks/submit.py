@@ -18,21 +18,21 @@ import attrs
 import msgspec
 import orjson
 
+from rendezvous.apps.crawler.ledger.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_body, encode_requirements
+from rendezvous.ledger.policy.claim_limits import read_max_per_worker
+from rendezvous.ledger.policy.eligibility import Requirements
+from rendezvous.ledger.policy.families import choose_rules
+from rendezvous.ledger.policy.order import rank
+from rendezvous.ledger.policy.resources import read_resources
 from rendezvous.ledger.state.storage_limits import check_room, measure_task
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
-from rendezvous.ledger.tasks.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
-from rendezvous.policy.claim_limits import read_max_per_worker
-from rendezvous.policy.eligibility import Requirements
-from rendezvous.policy.families import choose_rules
-from rendezvous.policy.order import rank
-from rendezvous.policy.resources import read_resources
 from swarm.content.calls import CODE_KIND, name_function, read_bundle
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires

@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts
+from rendezvous.ledger.policy.shares import PREFETCH_S, Contender, choose_contender
 from rendezvous.ledger.state.job_queues import HoldingState, JobState
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.policy.eligibility import Requirements, WorkerFacts
-from rendezvous.policy.shares import PREFETCH_S, Contender, choose_contender
 from swarm.content.calls import LOCAL_KIND
 
 #: The next task of a queue, as (rank, seq, queue number).

@@ -16,7 +16,7 @@ from typing import Annotated, ClassVar, Final, Literal, get_args
 import msgspec
 from msgspec import Meta
 
-from rendezvous.policy.pauses import THE_IMPORT
+from rendezvous.ledger.policy.pauses import THE_IMPORT
 from swarm.wire import CrawlRules, FieldWarning, Request
 from swarm.wire.base import CidText, Count, NameText, TaskIdText, WeiText
 from swarm.wire.jobs import SelectorRepair
@@ -157,7 +157,7 @@ class FieldsRow(Row, frozen=True, tag="job_fields"):
 
     def __post_init__(self) -> None:
         """Remove the task numbers from the statistics, because they mean other tasks in another ledger."""
-        from rendezvous.ledger.crawler.field_stats import _unpack_counts, pack_counts
+        from rendezvous.apps.crawler.ledger.field_stats import _unpack_counts, pack_counts
 
         if not self.counts:
             return
@@ -197,7 +197,7 @@ class TrailRow(Row, frozen=True, tag="crawl_trails"):
     trail: str
 
     def __post_init__(self) -> None:
-        from rendezvous.ledger.crawler.frontier.guards import Trail
+        from rendezvous.apps.crawler.ledger.frontier.guards import Trail
 
         msgspec.json.decode(self.trail, type=Trail)
 

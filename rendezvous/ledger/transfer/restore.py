@@ -19,6 +19,7 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
+from rendezvous.ledger.policy.pauses import THE_IMPORT, Scope
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.storage_limits import find_limit
 from rendezvous.ledger.state.transaction import Transaction
@@ -41,7 +42,6 @@ from rendezvous.ledger.transfer.format import (
     describe_import_pause,
     describe_omissions,
 )
-from rendezvous.policy.pauses import THE_IMPORT, Scope
 from swarm.content.calls import CODE_KIND, KIND_PREFIX
 from swarm.model import CRAWL_KIND, TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.wire import REQUEST_DIGEST_KEY, FieldWarning, encode

@@ -15,6 +15,7 @@ import orjson
 from rendezvous.ledger.db.reading import Reader, Select
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import export_task, unpack
+from rendezvous.ledger.policy.pauses import THE_IMPORT
 from rendezvous.ledger.space import THE_STORE
 from rendezvous.ledger.tasks.batches import AWAITS_BATCH
 from rendezvous.ledger.transfer.format import (
@@ -32,7 +33,6 @@ from rendezvous.ledger.transfer.format import (
     State,
     WarningRow,
 )
-from rendezvous.policy.pauses import THE_IMPORT
 from swarm.wire.tasks import MAX_EXPIRY_S
 
 _RowT = TypeVar("_RowT", bound=Row)

@@ -12,9 +12,9 @@ from typing import Any, Final
 from auto_tasks.harness import Benchmark, Page, Score
 from auto_tasks.learn import TEXT_FIELDS, normalize, parse_page, read_cases
 from auto_tasks.records import fold, read_lists
-from swarm.crawler.extract.errors import ExtractionError
-from swarm.crawler.extract.learning.examples import propose_selectors
-from swarm.crawler.extract.parse import records_of
+from swarm.apps.crawler.extract.errors import ExtractionError
+from swarm.apps.crawler.extract.learning.examples import propose_selectors
+from swarm.apps.crawler.extract.parse import records_of
 
 MAX_COUNT_ERROR: Final = 0.2
 MIN_RECORDS: Final = 3

@@ -20,8 +20,8 @@ from statistics import mean, stdev
 from typing import Any, Final
 from urllib.parse import urljoin, urlsplit
 
-from swarm.crawler.extract.auto.article import find_articles
-from swarm.crawler.extract.auto.page_types import AutoRow
+from swarm.apps.crawler.extract.auto.article import find_articles
+from swarm.apps.crawler.extract.auto.page_types import AutoRow
 
 from .harness import Benchmark, Page, Score, read_gzip, run_extractor, site_key
 from .product import read_products

@@ -14,8 +14,8 @@ from urllib.parse import urlsplit
 
 import attrs
 
-from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.page_data import PageData
+from swarm.apps.crawler.extract.html_tree import HtmlPage
+from swarm.apps.crawler.extract.page_data import PageData
 
 T = TypeVar("T")
 

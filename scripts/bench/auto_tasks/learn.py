@@ -16,10 +16,10 @@ from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 from auto_tasks.harness import Benchmark, Page, Score
-from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.learning.learn import Sample, learn_field
-from swarm.crawler.extract.page_data import PageData
-from swarm.crawler.extract.parse import records_of
+from swarm.apps.crawler.extract.html_tree import HtmlPage
+from swarm.apps.crawler.extract.learning.learn import Sample, learn_field
+from swarm.apps.crawler.extract.page_data import PageData
+from swarm.apps.crawler.extract.parse import records_of
 
 TEXT_FIELDS: Final = ("title", "author", "description", "category", "cuisine", "yields", "cooking_method")
 OTHER_FIELDS: Final = ("ratings", "ratings_count", "prep_time", "cook_time", "image")

@@ -16,8 +16,8 @@ from statistics import mean
 from typing import Final
 
 from auto_tasks.harness import Benchmark, Score
-from swarm.crawler.extract.errors import ExtractionError
-from swarm.crawler.extract.pdf import read_pdf
+from swarm.apps.crawler.extract.errors import ExtractionError
+from swarm.apps.crawler.extract.pdf import read_pdf
 
 PEER: Final = """
 import pypdf

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from auto_tasks.harness import Benchmark, Page, Score, read_gzip, run_extractor, site_key
-from swarm.crawler.extract.auto.products.find import find_products
+from swarm.apps.crawler.extract.auto.products.find import find_products
 
 COLUMNS: Final = ("price", "sku", "availability", "currency", "brand")
 #: Breaks the names by which JSON-LD, microdata and meta tags are found.

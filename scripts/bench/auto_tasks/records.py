@@ -20,9 +20,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from auto_tasks.harness import Benchmark, Page, Score, run_extractor, site_key
-from swarm.crawler.extract.auto.lists.find import find_records
-from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.visible_text import is_hidden
+from swarm.apps.crawler.extract.auto.lists.find import find_records
+from swarm.apps.crawler.extract.html_tree import HtmlPage
+from swarm.apps.crawler.extract.visible_text import is_hidden
 
 if TYPE_CHECKING:
     from selectolax.lexbor import LexborNode

@@ -26,10 +26,10 @@ import lxml.html
 from lxml.html import HtmlElement
 
 from auto_tasks.harness import Benchmark
-from swarm.crawler.extract.html_tree import HtmlPage
-from swarm.crawler.extract.learning.repair import find_repairs
-from swarm.crawler.extract.page_data import PageData
-from swarm.crawler.extract.parse import records_of
+from swarm.apps.crawler.extract.html_tree import HtmlPage
+from swarm.apps.crawler.extract.learning.repair import find_repairs
+from swarm.apps.crawler.extract.page_data import PageData
+from swarm.apps.crawler.extract.parse import records_of
 
 FIELDS: Final = ("title", "author", "description", "category", "cuisine", "ratings", "ratings_count", "cook_time")
 FIELDS_PER_SITE: Final = 2

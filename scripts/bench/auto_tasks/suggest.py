@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from swarm.crawler.extract.auto.suggest import suggest_types
+from swarm.apps.crawler.extract.auto.suggest import suggest_types
 
 from .harness import Benchmark, run_extractor
 

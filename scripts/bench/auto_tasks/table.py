@@ -14,8 +14,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby, zip_longest
 
 from auto_tasks.harness import Benchmark, Page, Score, run_extractor
-from swarm.crawler.extract.auto.page_types import AutoRow
-from swarm.crawler.extract.auto.table import find_table_rows
+from swarm.apps.crawler.extract.auto.page_types import AutoRow
+from swarm.apps.crawler.extract.auto.table import find_table_rows
 
 Table = list[tuple[str, ...]]
 

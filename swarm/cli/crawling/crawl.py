@@ -9,10 +9,10 @@ import click
 from swarm.cli.base import print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.job import job_options
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.jobs.definition import JobDefinition
 
 
 @click.command(
@@ -73,7 +73,7 @@ def crawl(definition: JobDefinition) -> int:
     resume. If you are logged in, the operator controls the settings under "Local crawls".
     """
     from swarm.cli.crawling.crawl_run import run_crawl
-    from swarm.urls.canonical import route_of
+    from swarm.system.net.urls import route_of
 
     for url in definition.urls:
         if "=" in url.partition("#")[2] and not route_of(url):

@@ -9,6 +9,16 @@ from collections.abc import Iterator
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
+from swarm.apps.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.apps.crawler.jobs.options import options_of
+from swarm.apps.crawler.links.skips import Skip
+from swarm.apps.crawler.outputs.downloads import save_files
+from swarm.apps.crawler.outputs.formats import write_rows
+from swarm.apps.crawler.outputs.saving import default_rows, save, stream_rows
+from swarm.apps.crawler.outputs.target import MARKDOWN_FORMATS, Target
+from swarm.apps.crawler.reports import catalog
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.reports.decisions import ExitCode, crawl_exit_code
 from swarm.cli.base import print_notice
 from swarm.cli.crawling.crawl_summary import print_crawl_summary
 from swarm.cli.crawling.link_graph import LinkGraph
@@ -16,26 +26,16 @@ from swarm.cli.options.output import without_ids
 from swarm.cli.progress import progress_shown, show_progress
 from swarm.cli.results.archives import report_archive
 from swarm.cli.results.bad_runs import has_content, report_kept_output
-from swarm.crawler.jobs.definition import JobDefinition, format_arguments
-from swarm.crawler.jobs.options import options_of
-from swarm.crawler.links.skips import Skip
-from swarm.crawler.outputs.downloads import save_files
-from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.saving import default_rows, save, stream_rows
-from swarm.crawler.outputs.target import MARKDOWN_FORMATS, Target
-from swarm.crawler.reports import catalog
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import ExitCode, crawl_exit_code
+from swarm.client.jobs.option_types import Part
+from swarm.client.jobs.report import JobReport, Severity
+from swarm.client.jobs.runner import Run
 from swarm.errors import BadRun
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.jobs.option_types import Part
-from swarm.jobs.report import JobReport, Severity
-from swarm.jobs.runner import Run
-from swarm.storage.outfile import clean_up_on_signals
+from swarm.system.files.outfile import clean_up_on_signals
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.client import Result
+    from swarm.client.client import Result
 
 
 def write_crawl(run: Run, definition: JobDefinition, target: Target | None) -> int:

@@ -7,6 +7,11 @@ from typing import Any
 
 import click
 
+from swarm.apps.crawler.jobs import resume_keys
+from swarm.apps.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.resume import ResumeFile, compute_key
+from swarm.apps.crawler.outputs.target import describe_bare_name, has_markdown_field
 from swarm.cli.base import EXIT_FIELD_DROPPED, is_logged_in, print_warning
 from swarm.cli.crawling.crawl_output import write_crawl
 from swarm.cli.crawling.examples import apply_auto, apply_examples
@@ -17,17 +22,12 @@ from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import is_file
 from swarm.cli.payments.costs import print_cost
 from swarm.cli.results.fields import announce_held_rows
-from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.outputs.target import describe_bare_name, has_markdown_field
+from swarm.client.jobs.option_types import Part
+from swarm.client.jobs.runner import open_run
 from swarm.errors import ConfigurationError, JobPaused
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.jobs.option_types import Part
-from swarm.jobs.runner import open_run
-from swarm.process.command_line import EXIT_INTERRUPTED, print_error
+from swarm.system.process.command_line import EXIT_INTERRUPTED, print_error
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
 from swarm.wire import RequestOptions, Submission
 
 
@@ -84,7 +84,7 @@ def check_crawl(job: JobDefinition) -> RequestOptions | None:
     rules = build_rules(job)
     request = RequestArguments(**job.select(Part.REQUEST)).for_urls(lambda: rules.start)
     if job.example:
-        from swarm.crawler.by_example.job import draft_job
+        from swarm.apps.crawler.by_example.job import draft_job
 
         job = draft_job(job)
     build_submission(job, request)
@@ -96,7 +96,7 @@ def select_local_settings(job: JobDefinition) -> dict[str, Any]:
     """Return the settings for the local swarm. When logged in, some apply only to sampling the site."""
     settings = job.select(Part.LOCAL)
     if (job.example or (job.auto and job.command == "crawl")) and is_logged_in():
-        from swarm.crawler.by_example.site import FETCH_SETTINGS
+        from swarm.apps.crawler.by_example.site import FETCH_SETTINGS
 
         return {name: value for name, value in settings.items() if name not in FETCH_SETTINGS}
     return settings

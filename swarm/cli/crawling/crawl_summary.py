@@ -7,25 +7,25 @@ from typing import TYPE_CHECKING, Final
 
 import attrs
 
-from swarm.cli.base import print_notice
-from swarm.cli.results.verdicts import print_notes, print_verdict
-from swarm.crawler.links.suggestions import (
+from swarm.apps.crawler.links.suggestions import (
     CrawledPage,
     find_page_sources,
     group_by_pattern,
     suggest_options,
     suggest_required_field,
 )
-from swarm.crawler.reports import catalog
+from swarm.apps.crawler.reports import catalog
+from swarm.cli.base import print_notice
+from swarm.cli.results.verdicts import print_notes, print_verdict
+from swarm.client.jobs.report import JobReport, Severity
 from swarm.errors import ApiError
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.jobs.report import JobReport, Severity
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
 from swarm.wire import LAST
 
 if TYPE_CHECKING:
     from swarm.cli.crawling.link_graph import LinkGraph
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire import CrawlView
 
 _PATTERNS_SHOWN: Final = 8

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 import click
 
 from swarm.cli.base import EXIT_REFUSED
-from swarm.process.command_line import print_error
+from swarm.system.process.command_line import print_error
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.jobs.definition import JobDefinition
     from swarm.wire import RequestOptions
 
 
@@ -21,9 +21,9 @@ def apply_examples(
     """Replace a job's examples, if it has any, with selectors, and print them. See ``learn_selectors``."""
     if not (job.example and urls):
         return job
-    from swarm.crawler.by_example.evidence import PageUnavailable
-    from swarm.crawler.by_example.job import learn_selectors
-    from swarm.crawler.reports.failures import find_advice
+    from swarm.apps.crawler.by_example.evidence import PageUnavailable
+    from swarm.apps.crawler.by_example.job import learn_selectors
+    from swarm.apps.crawler.reports.failures import find_advice
 
     try:
         learned = learn_selectors(job, urls, request, check=check)
@@ -38,6 +38,6 @@ def apply_examples(
 def apply_auto(job: JobDefinition, request: RequestOptions | None) -> None:
     """Sample the site of a crawl with ``--auto``. See ``add_templates``."""
     if job.auto:
-        from swarm.crawler.by_example.auto import add_templates
+        from swarm.apps.crawler.by_example.auto import add_templates
 
         add_templates(job, request, report=lambda line: click.echo(line, err=True))

@@ -1,4 +1,4 @@
-"""The process that writes a scheduled run to its output, started by ``rendezvous.schedules.deliveries``.
+"""The process that writes a scheduled run to its output, started by ``rendezvous.apps.crawler.deliveries``.
 
 It reads an ``ExportRequest`` from stdin and writes a ``DeliveryView`` to stdout. Nobody watches it, so it is stricter
 than ``swarm results -o``: a bad run is not written even to a new file, where it would pass for a good one.
@@ -14,23 +14,23 @@ from typing import Any, Final
 
 import attrs
 
+from swarm.apps.crawler.links.skips import PAGINATION_ENDS, Skip
+from swarm.apps.crawler.outputs.guard import has_values
+from swarm.apps.crawler.outputs.saving import default_rows, save
+from swarm.apps.crawler.outputs.target import ARCHIVE_FORMATS, Target, read_target
+from swarm.apps.crawler.reports import catalog
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.reports.decisions import PendingOutput, Replacement, may_replace
 from swarm.cli.options.output import without_ids
-from swarm.client import Client, Result
-from swarm.crawler.links.skips import PAGINATION_ENDS, Skip
-from swarm.crawler.outputs.guard import has_values
-from swarm.crawler.outputs.saving import default_rows, save
-from swarm.crawler.outputs.target import ARCHIVE_FORMATS, Target, read_target
-from swarm.crawler.reports import catalog
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import PendingOutput, Replacement, may_replace
+from swarm.client.client import Client, Result
+from swarm.client.jobs.report import JobReport, Severity
 from swarm.errors import BadRun, SwarmError
-from swarm.formatting.counts import number_of
-from swarm.jobs.report import JobReport, Severity
 from swarm.model import Status
-from swarm.process.platform import exit_with_parent
-from swarm.process.portable import sync_file
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
-from swarm.storage.outfile import clean_up_on_signals
+from swarm.system.files.outfile import clean_up_on_signals
+from swarm.system.process.platform import exit_with_parent
+from swarm.system.process.portable import sync_file
+from swarm.system.text.counts import number_of
 from swarm.wire import decode, encode
 
 #: The root's requests take priority over an export.

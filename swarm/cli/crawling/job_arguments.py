@@ -9,16 +9,16 @@ from typing import Any, Final
 
 import click
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.files import JobFile
+from swarm.apps.crawler.jobs.options import OPTIONS, options_of
 from swarm.cli.base import is_logged_in
 from swarm.cli.crawling.crawl import crawl
 from swarm.cli.crawling.submit import submit
 from swarm.cli.options.job import check_job, define_job, is_job_file, open_job_file, read_flags
 from swarm.cli.options.output import NO_OUTPUT
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.files import JobFile
-from swarm.crawler.jobs.options import OPTIONS, options_of
+from swarm.client.jobs.option_types import Kind, Part
 from swarm.errors import ConfigurationError
-from swarm.jobs.option_types import Kind, Part
 
 #: Only their flags are used here.
 COMMANDS: Final = {"crawl": crawl, "submit": submit}

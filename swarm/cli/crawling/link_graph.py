@@ -6,18 +6,18 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from swarm.api.connection import PAGE_SIZE
-from swarm.api.results import MAX_CONTENT_BYTES
+from swarm.apps.crawler.links.suggestions import CrawledPage
+from swarm.apps.crawler.outputs.guard import has_values
+from swarm.client.connection import PAGE_SIZE
+from swarm.client.results import MAX_CONTENT_BYTES
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.content.outlinks import Outlinks
-from swarm.crawler.links.suggestions import CrawledPage
-from swarm.crawler.outputs.guard import has_values
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, Cid, Reason
 from swarm.wire import RECHECK_KEY, decode
 
 if TYPE_CHECKING:
-    from swarm.client import Client, Result
+    from swarm.client.client import Client, Result
 
 #: The graph is kept in memory, so larger crawls get none.
 MAX_ANALYSED_PAGES: Final = 20_000

@@ -7,19 +7,19 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.options import OPTIONS, options_of
 from swarm.cli.base import is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import open_swarm
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, options_of
+from swarm.client.jobs.option_types import Part
 from swarm.errors import ConfigurationError
-from swarm.jobs.option_types import Part
-from swarm.process.command_line import Command
-from swarm.process.extras import install_hint
+from swarm.system.process.command_line import Command
+from swarm.system.process.extras import install_hint
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 _OPTIONS: Final = (
     OPTIONS["purpose"]._replace(default="ai-input"),
@@ -50,14 +50,14 @@ def mcp(context: click.Context, /, **options: Any) -> None:
     """
     import anyio
 
-    from swarm.crawler.extract.fields import check_dependencies
-    from swarm.crawler.jobs.crawls import build_submission
-    from swarm.mcp.policy import Policy
-    from swarm.web.guard import Guard
+    from swarm.apps.crawler.extract.fields import check_dependencies
+    from swarm.apps.crawler.jobs.crawls import build_submission
+    from swarm.apps.crawler.mcp.policy import Policy
+    from swarm.apps.crawler.web.guard import Guard
 
     if find_spec("mcp") is None:
         raise ConfigurationError("swarm mcp requires the mcp package", hint=install_hint("mcp>=2.4,<3"))
-    from swarm.mcp.server import build_server, serve_stdio
+    from swarm.apps.crawler.mcp.server import build_server, serve_stdio
 
     given = {name: value for name, value in options.items() if value is not False}
     template = JobDefinition("crawl", ["https://example.com/"], given)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 
 @click.command(

@@ -6,12 +6,12 @@ from typing import Any, Final
 
 import click
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.options import options_of
 from swarm.cli.flags import add_flags
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import options_of
-from swarm.jobs.option_types import Part
-from swarm.process.command_line import Command
+from swarm.client.jobs.option_types import Part
+from swarm.system.process.command_line import Command
 
 #: The options that are passed on to Scrapy, by parameter name.
 _SCRAPY_FLAGS: Final = {"argument": "-a", "setting": "-s", "append": "-o", "overwrite": "-O", "loglevel": "-L"}

@@ -13,6 +13,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
+from swarm.apps.crawler.outputs.target import DATABASES
 from swarm.cli.base import LazyGroup, as_json, connect, is_logged_in
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import is_job_file
@@ -20,14 +21,13 @@ from swarm.cli.options.output import NO_OUTPUT
 from swarm.cli.output import broken_text, counts_text, print_json, print_json_lines
 from swarm.cli.references import find_job
 from swarm.cli.tables import Short, print_pairs, print_table
-from swarm.crawler.outputs.target import DATABASES
 from swarm.errors import ConfigurationError
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.formatting.ids import shorten_id
-from swarm.process.command_line import Command
 from swarm.protocol.deliveries import ScheduleOutput, has_placeholders
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS, AfterDowntime, Overlap, RunView, ScheduleView
+from swarm.system.process.command_line import Command
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
+from swarm.system.text.ids import shorten_id
 from swarm.wire import REQUEST_DIGEST_KEY
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
@@ -324,7 +324,7 @@ def remove_(name: str) -> None:
 
 def _format_cron_command(job: tuple[str, ...], output: Mapping[str, Any]) -> str:
     """Repeat only the user's own arguments, so that no secret of a job file or the environment is printed."""
-    from swarm.crawler.jobs.definition import format_arguments
+    from swarm.apps.crawler.jobs.definition import format_arguments
 
     options = format_arguments({name: value for name, value in output.items() if value != NO_OUTPUT[name]})
     words = ["swarm", "run", *job] if is_job_file(job[0]) else ["swarm", *job]

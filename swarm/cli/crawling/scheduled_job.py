@@ -6,6 +6,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from swarm.apps.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
+from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.cli.crawling.crawl_run import check_crawl, select_local_settings
 from swarm.cli.crawling.examples import apply_auto, apply_examples
 from swarm.cli.crawling.job_arguments import COMMANDS, read_command, read_job_file
@@ -13,10 +15,8 @@ from swarm.cli.crawling.submit_run import open_list
 from swarm.cli.local import refuse_local_settings
 from swarm.cli.options.job import is_job_file
 from swarm.cli.options.output import NO_OUTPUT
-from swarm.crawler.jobs.crawls import build_new_crawl, build_rules, build_submission
-from swarm.crawler.jobs.definition import JobDefinition
+from swarm.client.jobs.runner import list_job_options
 from swarm.errors import ConfigurationError
-from swarm.jobs.runner import list_job_options
 from swarm.wire import Submission
 
 

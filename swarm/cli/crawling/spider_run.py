@@ -12,29 +12,29 @@ from typing import Final
 import attrs
 import click
 
+from swarm.apps.crawler.jobs import resume_keys
+from swarm.apps.crawler.jobs.crawls import build_new_crawl, build_submission
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.resume import ResumeFile, compute_key
+from swarm.apps.crawler.reports.decisions import crawl_exit_code
+from swarm.apps.crawler.spiders.bridge import Bridge, Finish, Totals, read_messages
+from swarm.apps.crawler.spiders.process import find_project, find_python, start_spider
+from swarm.apps.crawler.spiders.report import report_spider
+from swarm.apps.crawler.spiders.state import RunState
 from swarm.cli.base import EXIT_REFUSED, print_warning
 from swarm.cli.local import open_swarm
 from swarm.cli.options.payment import check_paid, warn_of_costs
 from swarm.cli.results.verdicts import print_report
-from swarm.client import Client
-from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import build_new_crawl, build_submission
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.reports.decisions import crawl_exit_code
-from swarm.crawler.spiders.bridge import Bridge, Finish, Totals, read_messages
-from swarm.crawler.spiders.process import find_project, find_python, start_spider
-from swarm.crawler.spiders.report import report_spider
-from swarm.crawler.spiders.state import RunState
+from swarm.client.client import Client
+from swarm.client.jobs.limits import check_limit
+from swarm.client.jobs.locks import hold_lock
+from swarm.client.jobs.option_types import Part
+from swarm.client.jobs.runner import Run, Warn, open_run
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.job_costs import PaidJob
-from swarm.formatting.counts import number_of
-from swarm.jobs.limits import check_limit
-from swarm.jobs.locks import hold_lock
-from swarm.jobs.option_types import Part
-from swarm.jobs.runner import Run, Warn, open_run
 from swarm.model import JobId
-from swarm.process.command_line import EXIT_INTERRUPTED
+from swarm.system.process.command_line import EXIT_INTERRUPTED
+from swarm.system.text.counts import number_of
 from swarm.wire import Requires
 from swarm.wire.tasks import NewJob
 

@@ -9,10 +9,10 @@ import click
 from swarm.cli.base import as_json
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.job import job_options
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.jobs.definition import JobDefinition
 
 
 @click.command(

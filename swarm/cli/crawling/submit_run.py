@@ -12,6 +12,14 @@ from typing import Any, Final
 
 import click
 
+from swarm.apps.crawler.jobs import resume_keys
+from swarm.apps.crawler.jobs.crawls import build_submission, build_template
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.resume import ResumeFile, compute_key
+from swarm.apps.crawler.outputs.columns import COLUMNS_KEY
+from swarm.apps.crawler.outputs.rows import URL_FIELDS
+from swarm.apps.crawler.outputs.target import TABLE, Target
+from swarm.apps.crawler.reports.decisions import ExitCode
 from swarm.cli.base import is_logged_in, print_warning
 from swarm.cli.jobs.watch import watch_job
 from swarm.cli.local import open_swarm
@@ -21,25 +29,17 @@ from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import STDIN, InputOptions, Urls, is_file, open_urls
 from swarm.cli.output import print_json
 from swarm.cli.results.export import write_job
-from swarm.client import Receipt
-from swarm.crawler.jobs import resume_keys
-from swarm.crawler.jobs.crawls import build_submission, build_template
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.resume import ResumeFile, compute_key
-from swarm.crawler.outputs.columns import COLUMNS_KEY
-from swarm.crawler.outputs.rows import URL_FIELDS
-from swarm.crawler.outputs.target import TABLE, Target
-from swarm.crawler.reports.decisions import ExitCode
+from swarm.client.client import Receipt
+from swarm.client.jobs.locks import state_directory
+from swarm.client.jobs.option_types import Part
+from swarm.client.jobs.runner import Run, open_run
 from swarm.errors import ConfigurationError
-from swarm.formatting.counts import number_of
-from swarm.formatting.terminal import unwrap
-from swarm.jobs.locks import state_directory
-from swarm.jobs.option_types import Part
-from swarm.jobs.runner import Run, open_run
-from swarm.process.command_line import EXIT_INTERRUPTED
-from swarm.storage.outfile import clean_up_on_signals
 from swarm.stored_text import names_unknown_field
-from swarm.urls.canonical import host_of
+from swarm.system.files.outfile import clean_up_on_signals
+from swarm.system.net.urls import host_of
+from swarm.system.process.command_line import EXIT_INTERRUPTED
+from swarm.system.text.counts import number_of
+from swarm.system.text.terminal import unwrap
 from swarm.wire import MAX_META_BYTES, RequestOptions, Submission, encode
 
 MIN_TASKS_FOR_PROGRESS: Final = 2_000

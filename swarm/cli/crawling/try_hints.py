@@ -10,27 +10,27 @@ import attrs
 import click
 import orjson
 
+from swarm.apps.crawler.extract import analyses
+from swarm.apps.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
+from swarm.apps.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
+from swarm.apps.crawler.extract.load_more import MIN_ROWS, format_advice
+from swarm.apps.crawler.extract.page_data import is_pdf
+from swarm.apps.crawler.extract.page_hints import list_hints
+from swarm.apps.crawler.extract.pagination import read_bare_path
+from swarm.apps.crawler.extract.parse import check_selectors, is_found
+from swarm.apps.crawler.extract.pdf import wants_pdf
+from swarm.apps.crawler.jobs.definition import format_arguments
+from swarm.apps.crawler.reports.catalog import NUMBER_REMEDY
+from swarm.apps.crawler.web.encodings import decode
+from swarm.content.capture import Capture, TaskFailed
 from swarm.content.manifest import UNREADABLE_NUMBERS
-from swarm.crawler.extract import analyses
-from swarm.crawler.extract.fields import ALL, AUTO, JSONLD, MARKDOWN, read_field, selector_of, source_of
-from swarm.crawler.extract.hints import list_row_traps, near_selectors, needs_javascript
-from swarm.crawler.extract.load_more import MIN_ROWS, format_advice
-from swarm.crawler.extract.page_data import is_pdf
-from swarm.crawler.extract.page_hints import list_hints
-from swarm.crawler.extract.pagination import read_bare_path
-from swarm.crawler.extract.parse import check_selectors, is_found
-from swarm.crawler.extract.pdf import wants_pdf
-from swarm.crawler.jobs.definition import format_arguments
-from swarm.crawler.reports.catalog import NUMBER_REMEDY
 from swarm.errors import MalformedInput
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.web.capture import Capture, TaskFailed
-from swarm.web.encodings import decode
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.crawler.executors.render import RenderedCapture
-    from swarm.crawler.parsing.parser import Parser
+    from swarm.apps.crawler.executors.render import RenderedCapture
+    from swarm.apps.crawler.parsing.parser import Parser
 
 MAX_SHOWN_CHARS: Final = 80
 
@@ -153,7 +153,7 @@ async def _explain_column(capture: Capture, parser: Parser, column: str, *, each
 
 async def _warn_of_row_traps(capture: Capture, parser: Parser, fields: Mapping[str, str], each: str) -> None:
     """Warn about fields that have a value, but probably from the wrong element."""
-    from swarm.crawler.extract.selectors import MAX_SELECTOR_CHARACTERS
+    from swarm.apps.crawler.extract.selectors import MAX_SELECTOR_CHARACTERS
 
     probes = {
         f"field {name} {warning}": probe

@@ -16,7 +16,12 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import orjson
 
-from swarm.api.results import SCREENSHOT, WARNING, name_screenshot
+from swarm.apps.crawler.jobs.definition import JobDefinition, format_arguments
+from swarm.apps.crawler.jobs.options import OPTIONS
+from swarm.apps.crawler.outputs.columns import merge_columns
+from swarm.apps.crawler.outputs.formats import write_rows
+from swarm.apps.crawler.outputs.rows import URL_FIELDS
+from swarm.apps.crawler.reports.failures import find_advice
 from swarm.cli.base import EXIT_REFUSED, is_logged_in, print_warning
 from swarm.cli.crawling.examples import apply_examples
 from swarm.cli.help import OPTION_SECTIONS
@@ -26,23 +31,18 @@ from swarm.cli.options.job import job_options
 from swarm.cli.options.requests import RequestArguments
 from swarm.cli.options.sources import InputOptions, is_file, open_urls
 from swarm.cli.tables import print_pairs
-from swarm.crawler.jobs.definition import JobDefinition, format_arguments
-from swarm.crawler.jobs.options import OPTIONS
-from swarm.crawler.outputs.columns import merge_columns
-from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.rows import URL_FIELDS
-from swarm.crawler.reports.failures import find_advice
-from swarm.formatting import shell
-from swarm.jobs.option_types import Part
+from swarm.client.jobs.option_types import Part
+from swarm.client.results import SCREENSHOT, WARNING, name_screenshot
+from swarm.content.capture import Capture, TaskDeferred, TaskFailed
 from swarm.model import Reason
-from swarm.process.command_line import Command, print_error
-from swarm.storage.outfile import open_outfile
-from swarm.web.capture import Capture, TaskDeferred, TaskFailed
+from swarm.system.files.outfile import open_outfile
+from swarm.system.process.command_line import Command, print_error
+from swarm.system.text import shell
 
 if TYPE_CHECKING:
-    from swarm.crawler.parsing.parser import Parser
+    from swarm.apps.crawler.parsing.parser import Parser
+    from swarm.apps.crawler.web.gate import Gate
     from swarm.executors.base import Renderer
-    from swarm.web.gate import Gate
     from swarm.wire import RequestOptions
 
 #: The fields to show if none is requested.
@@ -84,9 +84,9 @@ def try_pages(job: JobDefinition, *, pages: int, row_format: str | None) -> int:
     """
     import trio
 
-    from swarm.crawler.executors.direct import RateGate
-    from swarm.web.fetcher import FetchSettings
-    from swarm.web.own_request import PLAIN
+    from swarm.apps.crawler.executors.direct import RateGate
+    from swarm.apps.crawler.web.fetcher import FetchSettings
+    from swarm.apps.crawler.web.own_request import PLAIN
 
     names = [*job.example, *job.extract]
     with open_urls(job.urls, InputOptions.of(job, reserved_names=names or URL_FIELDS)) as urls:
@@ -136,9 +136,9 @@ async def _try_all(
     flags: Sequence[str],
 ) -> tuple[list[dict[str, Any]], int]:
     """Return the rows of all pages, and the number of pages that failed."""
-    from swarm.crawler.executors.direct import open_direct_site
-    from swarm.crawler.executors.each_url import choose_accept
-    from swarm.crawler.parsing.parser import open_parser
+    from swarm.apps.crawler.executors.direct import open_direct_site
+    from swarm.apps.crawler.executors.each_url import choose_accept
+    from swarm.apps.crawler.parsing.parser import open_parser
 
     rows: list[dict[str, Any]] = []
     failures = 0
@@ -181,10 +181,10 @@ async def _try_one(
     response: Capture, spec: Mapping[str, Any], parser: Parser, renderer: Renderer | None, flags: Sequence[str]
 ) -> list[dict[str, Any]]:
     """Return a page's records, and print diagnostics to stderr. Suggested commands repeat ``flags``."""
+    from swarm.apps.crawler.executors.each_url import check_status
+    from swarm.apps.crawler.executors.render import RenderedCapture, RenderSpec, read_page
+    from swarm.apps.crawler.extract.fields import JSON
     from swarm.cli.crawling import try_hints
-    from swarm.crawler.executors.each_url import check_status
-    from swarm.crawler.executors.render import RenderedCapture, RenderSpec, read_page
-    from swarm.crawler.extract.fields import JSON
 
     if response.opt_outs:
         click.echo(f"note: {response.url} opts out of {', '.join(response.opt_outs)}", err=True)
@@ -228,14 +228,14 @@ async def _try_one(
 
 
 def _check_required(spec: Mapping[str, Any], found: Container[str]) -> None:
-    from swarm.crawler.extract.required import describe_missing
+    from swarm.apps.crawler.extract.required import describe_missing
 
     if missing := describe_missing(spec.get("require", ()), found):
         raise TaskFailed(Reason.SELECTOR_MISSING, missing)
 
 
 def _save_screenshot(url: str, image: bytes) -> str:
-    from swarm.content.cid import raw_cid
+    from swarm.ipfs.cid import raw_cid
 
     name = name_screenshot(url, raw_cid(image))
     Path(name).parent.mkdir(exist_ok=True)

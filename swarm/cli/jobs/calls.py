@@ -13,16 +13,16 @@ from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.call_reports import decode_report
 from swarm.content.calls import read_bundle
 from swarm.content.task_names import measure_elapsed_s, name_task, read_call_number, read_error
-from swarm.formatting.counts import format_counts
-from swarm.formatting.durations import format_run_time
-from swarm.formatting.ids import shorten_address, shorten_id
-from swarm.formatting.terminal import escape_line, fit
 from swarm.model import Status
+from swarm.system.text.counts import format_counts
+from swarm.system.text.durations import format_run_time
+from swarm.system.text.ids import shorten_address, shorten_id
+from swarm.system.text.terminal import escape_line, fit
 from swarm.wire import TaskView
 from swarm.wire.summaries import CallSummary, RunTimes
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 MAX_WORKERS: Final = 20
 MAX_OUTPUT_LINES: Final = 20

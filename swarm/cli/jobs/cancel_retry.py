@@ -12,11 +12,11 @@ from swarm.cli.base import as_json, connect, is_logged_in, print_notice
 from swarm.cli.output import print_json
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
-from swarm.formatting.counts import number_of
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 
 @click.command(cls=Command, examples=[("cancel a job", "swarm cancel JOB"), ("cancel one task", "swarm cancel TASK")])

@@ -8,16 +8,16 @@ from typing import Any, Final
 import click
 import msgspec
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.options import SECTIONS
 from swarm.cli.base import connect, expect_job, job_argument
 from swarm.cli.flags import add_flags
 from swarm.cli.options.job import warn_of_unmatchable_globs
 from swarm.cli.references import latest_job
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import SECTIONS
+from swarm.client.jobs.option_types import Part
 from swarm.errors import ConfigurationError
-from swarm.formatting.counts import number_of
-from swarm.jobs.option_types import Part
-from swarm.process.command_line import Command, Decorated
+from swarm.system.process.command_line import Command, Decorated
+from swarm.system.text.counts import number_of
 
 _OPTIONS: Final = SECTIONS["Link following"]
 #: The defaults of ``swarm crawl``. ``swarm change`` has none.

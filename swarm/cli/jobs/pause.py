@@ -8,8 +8,8 @@ import click
 
 from swarm.cli.base import connect, expect_job, is_logged_in, job_argument
 from swarm.cli.references import latest_job
-from swarm.formatting.terminal import fit
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.terminal import fit
 
 
 @click.command(cls=Command, examples=[("pause the latest job", "swarm pause"), ("pause another", "swarm pause JOB")])
@@ -33,7 +33,7 @@ def resume(job: str | None) -> None:
 
     To resume a local crawl that you stopped with Ctrl-C, rerun its command instead.
     """
-    from swarm.api.job_polling import check_paused
+    from swarm.client.job_polling import check_paused
 
     with connect() as client:
         job = latest_job(client, job, is_change=True)

@@ -9,11 +9,11 @@ from typing import Any
 
 import click
 
+from swarm.apps.programs.hosts.places import resolve_places
+from swarm.apps.programs.launcher.commands import has_flag, locate_command, split_flags
 from swarm.cli.jobs.python_options import OPTIONS, PLACES, start_program
-from swarm.dropin.hosts.places import resolve_places
-from swarm.dropin.launcher.commands import has_flag, locate_command, split_flags
 from swarm.errors import ConfigurationError
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 
 def _add_options(function: Callable[..., None]) -> Callable[..., None]:

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple, NoReturn
 
-from swarm.dropin.launcher.launch import launch_program
+from swarm.apps.programs.launcher.launch import launch_program
 from swarm.errors import SwarmError
 
 

@@ -12,12 +12,12 @@ from swarm.cli.base import EXIT_REFUSED, connect, expect_job, is_logged_in, prin
 from swarm.cli.output import format_size
 from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError
-from swarm.formatting.counts import number_of
 from swarm.model import RefusalCode
-from swarm.process.command_line import Command, print_error
+from swarm.system.process.command_line import Command, print_error
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire import JobView
 
 POLL_INTERVAL_S: Final = 0.1

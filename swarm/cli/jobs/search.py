@@ -7,8 +7,8 @@ import click
 from swarm.cli.base import as_json, connect, print_notice
 from swarm.cli.output import print_json_lines
 from swarm.cli.tables import Short, print_table
-from swarm.formatting.ids import shorten_address, shorten_id
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.ids import shorten_address, shorten_id
 from swarm.wire.summaries import SearchMatch, SearchResults
 
 

@@ -12,6 +12,7 @@ from urllib.parse import unquote
 import click
 import msgspec
 
+from swarm.apps.crawler.reports.status import report_status
 from swarm.cli.base import as_json, connect, expect_job, explain_not_found, print_notice
 from swarm.cli.jobs import calls
 from swarm.cli.output import broken_text, counts_text, format_size, format_time, print_json, print_json_lines
@@ -19,25 +20,24 @@ from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
 from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.client.jobs.code_workers import explain_empty_job
+from swarm.client.jobs.report import JobReport
 from swarm.content.manifest import decode_manifest
 from swarm.content.task_names import TaskNaming, get_naming, is_call_task, name_task
-from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError, ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
 from swarm.eth.descriptions import describe_budget, describe_cost, describe_step, merge_steps
-from swarm.formatting.durations import age
-from swarm.formatting.ids import shorten_address, shorten_id
-from swarm.formatting.terminal import fit
-from swarm.jobs.code_workers import explain_empty_job
-from swarm.jobs.report import JobReport
 from swarm.model import TERMINAL, RefusalCode, Status
-from swarm.process.command_line import Command
 from swarm.stored_text import split_traceback, states_delay
+from swarm.system.process.command_line import Command
+from swarm.system.text.durations import age
+from swarm.system.text.ids import shorten_address, shorten_id
+from swarm.system.text.terminal import fit
 from swarm.wire import EventView, JobView, TaskView
 from swarm.wire.summaries import CallSummary
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire.payments import PaymentStep
 
 DEFAULT_LIMIT: Final = 20

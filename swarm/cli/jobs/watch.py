@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from swarm.apps.crawler.reports.builder import read_report
+from swarm.apps.crawler.reports.decisions import exit_code
 from swarm.cli.base import EXIT_FIELD_DROPPED, as_json, expect_job, job_argument, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.local import format_options, keeps_running, local_options, open_swarm
@@ -17,16 +19,14 @@ from swarm.cli.payments.costs import print_cost
 from swarm.cli.progress import show_progress
 from swarm.cli.references import latest_job
 from swarm.cli.results.verdicts import print_report
-from swarm.crawler.reports.builder import read_report
-from swarm.crawler.reports.decisions import exit_code
+from swarm.client.jobs.report import JobReport
 from swarm.errors import JobPaused, UnreachableError
-from swarm.formatting.counts import number_of
-from swarm.jobs.report import JobReport
 from swarm.model import Status
-from swarm.process.command_line import EXIT_INTERRUPTED, Command, print_error
+from swarm.system.process.command_line import EXIT_INTERRUPTED, Command, print_error
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
 
 
 @click.command(

@@ -14,17 +14,17 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarm.api.address import normalize_root_url
-from swarm.api.profile import profile_path, read_profile
 from swarm.cli.base import EXIT_REFUSED, as_json, is_logged_in
+from swarm.cli.doctor.finding import Finding, Verdict, from_error, warning, wrong
 from swarm.cli.output import print_json_lines
-from swarm.doctor.finding import Finding, Verdict, from_error, warning, wrong
+from swarm.client.address import normalize_root_url
+from swarm.client.profile import profile_path, read_profile
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.formatting.terminal import escape_line, fit, unwrap
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.terminal import escape_line, fit, unwrap
 
 if TYPE_CHECKING:
-    from swarm.doctor.plan import Check
+    from swarm.cli.doctor.plan import Check
 
 #: The time limit for all checks together. Each request has a much shorter timeout.
 TIMEOUT_S: Final = 30.0
@@ -52,7 +52,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
     Checks the root that you are logged in to, your account and jobs, and any root or worker on this machine. Exits with
     code 1 if a check fails. Warnings (!) do not affect the exit code.
     """
-    from swarm.doctor.plan import check_browser, check_sandbox, plan
+    from swarm.cli.doctor.plan import check_browser, check_sandbox, plan
 
     login, findings = None, []
     if data is None and is_logged_in():

@@ -7,11 +7,11 @@ import os
 import re
 from typing import Final
 
-from swarm.dropin.hosts.commands import build_commands
-from swarm.dropin.hosts.link import LinkLost
-from swarm.dropin.hosts.places import Place
-from swarm.dropin.hosts.setup import HOME_CACHE
-from swarm.dropin.hosts.shell import HostError, Shell
+from swarm.apps.programs.hosts.commands import build_commands
+from swarm.apps.programs.hosts.link import LinkLost
+from swarm.apps.programs.hosts.places import Place
+from swarm.apps.programs.hosts.setup import HOME_CACHE
+from swarm.apps.programs.hosts.shell import HostError, Shell
 
 #: This leaves time to enter a password, but one host that is down does not hold up a list for minutes.
 _LISTING_LOGIN_S: Final = 20.0

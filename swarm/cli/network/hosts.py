@@ -13,11 +13,8 @@ from typing import Final
 import click
 import msgspec
 
-from swarm.cli.base import EXIT_REFUSED, print_notice
-from swarm.cli.network.host_caches import delete_cache, measure_cache
-from swarm.cli.tables import print_table
-from swarm.dropin.hosts.places import Place, resolve_places
-from swarm.dropin.hosts.trust import (
+from swarm.apps.programs.hosts.places import Place, resolve_places
+from swarm.apps.programs.hosts.trust import (
     AddedHost,
     find_added_host,
     identify_place,
@@ -25,12 +22,15 @@ from swarm.dropin.hosts.trust import (
     locate_store,
     read_added_hosts,
 )
+from swarm.cli.base import EXIT_REFUSED, print_notice
+from swarm.cli.network.host_caches import delete_cache, measure_cache
+from swarm.cli.tables import print_table
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.formatting.sizes import format_bytes
-from swarm.process.command_line import Command, print_error
 from swarm.protocol.identity import write_private
+from swarm.system.process.command_line import Command, print_error
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
+from swarm.system.text.sizes import format_bytes
 
 _CONSEQUENCES: Final = """While one of your programs uses an added host, that host can:
   - read any of your files that it asks for, except keys and hidden files,
@@ -39,7 +39,7 @@ _CONSEQUENCES: Final = """While one of your programs uses an added host, that ho
 Add it only if you trust its administrators with your account."""
 #: A pool and its hub last as long as their program, so each test has its own. The hub reports any failure.
 _TEST_PROGRAM: Final = """import json, sys, swarm
-from swarm.dropin.hosts.client import HUBS
+from swarm.apps.programs.hosts.client import HUBS
 from swarm.errors import SwarmError
 try:
     with swarm.ProcessPoolExecutor(on=sys.argv[1], with_local=False) as pool:

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import click
 
-from swarm.api.address import is_same_root, normalize_root_url, parse_api_key
-from swarm.api.login import KEY_VARIABLE, URL_VARIABLE
-from swarm.api.profile import Profile, profile_path, roots_path, write_profile
 from swarm.cli.base import print_warning
+from swarm.client.address import is_same_root, normalize_root_url, parse_api_key
+from swarm.client.login import KEY_VARIABLE, URL_VARIABLE
+from swarm.client.profile import Profile, profile_path, roots_path, write_profile
 from swarm.errors import ConfigurationError
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
 
 
 @click.command(
@@ -33,7 +33,7 @@ from swarm.process.command_line import Command
 @click.option("--key-file", metavar="FILE", help="Read the API key from FILE (- for stdin) instead of prompting.")
 def login(url: str, key_file: str | None) -> None:
     """Save a root's URL and your API key for other commands to use."""
-    from swarm.client import Client
+    from swarm.client.client import Client
 
     url = normalize_root_url(url)
     key = _read_key(key_file, url)

@@ -15,16 +15,16 @@ import msgspec
 from swarm.cli.base import as_json, connect, print_notice
 from swarm.cli.output import format_time, print_json, print_json_lines
 from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.client.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
 from swarm.content.calls import ANY_SENDER, describe_senders, list_functions
 from swarm.errors import ApiError
 from swarm.eth.amounts import format_eth
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age, format_run_time
-from swarm.formatting.ids import shorten_address, shorten_id, shorten_version
-from swarm.formatting.sizes import format_bytes
-from swarm.jobs.code_workers import ACCEPT_HINT, describe_refusing_workers, has_accepting_worker, may_send_code
 from swarm.model import RefusalCode
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import age, format_run_time
+from swarm.system.text.ids import shorten_address, shorten_id, shorten_version
+from swarm.system.text.sizes import format_bytes
 from swarm.wire.components import Components
 
 MAX_FUNCTIONS: Final = 5

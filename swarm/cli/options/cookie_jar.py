@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarm.errors import ConfigurationError
-from swarm.urls.canonical import canonical, normalize_escapes
+from swarm.system.net.urls import canonical, normalize_escapes
 
 #: curl marks HttpOnly cookies with a prefix that looks like a comment.
 _HTTP_ONLY: Final = "#HttpOnly_"
@@ -94,7 +94,7 @@ def select_cookies(jar: Sequence[JarCookie], url: str, *, now: float) -> tuple[d
 
     A job's cookies apply to a whole site. Paths only decide between cookies of the same name.
     """
-    from swarm.web.cookie_rules import CookieUrl, matches_domain, matches_path
+    from swarm.apps.crawler.web.cookie_rules import CookieUrl, matches_domain, matches_path
 
     target = CookieUrl.parse(canonical(url) if url else "")
     site = target.host.strip("[]").removeprefix("www.")

@@ -6,11 +6,11 @@ import functools
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.cli.base import is_logged_in, print_notice
 from swarm.cli.flags import add_flags
 from swarm.content.manifest import SCHEMA_VIOLATION
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.formatting.counts import number_of
+from swarm.system.text.counts import number_of
 
 
 def extraction_options(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -38,7 +38,7 @@ def task_spec(
     here: bool = False,
 ) -> dict[str, Any]:
     """Build a task spec from the options. Set ``here`` if this process will parse the pages itself."""
-    from swarm.crawler.extract.fields import check_dependencies
+    from swarm.apps.crawler.extract.fields import check_dependencies
 
     values = {"extract": tuple(extract), "each": each, "require": tuple(require), "spec": spec, "schema": schema}
     job = JobDefinition("submit", (), values)

@@ -11,19 +11,19 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 from click.core import ParameterSource
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.options import OPTIONS, options_of
 from swarm.cli.base import connect, is_logged_in, print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.quoting import check_quotes
 from swarm.cli.references import find_job
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.options import OPTIONS, options_of
 from swarm.errors import ConfigurationError
-from swarm.formatting import shell
-from swarm.formatting.ids import FULL_ID, PART_OF_ID
-from swarm.process.command_line import ARGUMENTS_KEY
+from swarm.system.process.command_line import ARGUMENTS_KEY
+from swarm.system.text import shell
+from swarm.system.text.ids import FULL_ID, PART_OF_ID
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.files import JobFile
+    from swarm.apps.crawler.jobs.files import JobFile
 
 _UNTESTED_BY_TRY: Final = ("next", "next_param", "detail", "download", "unique")
 
@@ -79,7 +79,7 @@ def read_flags(command: str, context: click.Context) -> dict[str, Any]:
 
 def open_job_file(path: Path) -> JobFile:
     """Read a job file and print its warnings."""
-    from swarm.crawler.jobs.files import JobFile
+    from swarm.apps.crawler.jobs.files import JobFile
 
     file = JobFile(path)
     for warning in file.warnings:
@@ -116,7 +116,7 @@ def define_job(command: str, values: dict[str, Any]) -> JobDefinition:
 
 def check_job(job: JobDefinition) -> JobDefinition:
     """Check a job against this machine, and return it."""
-    from swarm.crawler.extract.fields import check_dependencies
+    from swarm.apps.crawler.extract.fields import check_dependencies
 
     warn_of_unmatchable_globs(job)
     if job.command == "try" or not is_logged_in():
@@ -125,7 +125,7 @@ def check_job(job: JobDefinition) -> JobDefinition:
 
 
 def _save_job(job: JobDefinition, path: Path) -> None:
-    from swarm.crawler.jobs.files import write_job_file
+    from swarm.apps.crawler.jobs.files import write_job_file
 
     if not is_job_file(path.name):
         raise ConfigurationError(

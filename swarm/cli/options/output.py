@@ -6,10 +6,8 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from swarm.cli.base import print_warning
-from swarm.cli.flags import add_flags
-from swarm.crawler.outputs.formats import FORMATS
-from swarm.crawler.outputs.target import (
+from swarm.apps.crawler.outputs.formats import FORMATS
+from swarm.apps.crawler.outputs.target import (
     DATABASES,
     TABLE,
     Target,
@@ -17,10 +15,12 @@ from swarm.crawler.outputs.target import (
     has_markdown_field,
     read_target,
 )
+from swarm.cli.base import print_warning
+from swarm.cli.flags import add_flags
 from swarm.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.jobs.definition import JobDefinition
 
 Decorated = TypeVar("Decorated", bound=Callable[..., Any])
 

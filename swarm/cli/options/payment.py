@@ -8,11 +8,11 @@ from swarm.cli.base import is_logged_in, print_warning
 from swarm.errors import ApiError, ConfigurationError
 from swarm.eth.amounts import show_wei
 from swarm.eth.job_costs import PaidJob, find_warnings
-from swarm.formatting.counts import number_of
 from swarm.protocol.refetches import estimate_refetches
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.jobs.definition import JobDefinition
     from swarm.wire import AccountView
 
 

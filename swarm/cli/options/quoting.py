@@ -8,9 +8,9 @@ from collections.abc import Iterable, Sequence
 from itertools import takewhile
 from typing import Final
 
+from swarm.client.jobs.option_types import Option
 from swarm.errors import ConfigurationError
-from swarm.formatting import shell
-from swarm.jobs.option_types import Option
+from swarm.system.text import shell
 
 #: A host name or an IP address, with any port and path. ``span.price`` and the like are selectors.
 _ADDRESS: Final = re.compile(

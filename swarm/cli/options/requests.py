@@ -13,15 +13,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+from swarm.apps.crawler.extract.parse import check_selectors
+from swarm.apps.crawler.jobs.options import options_of
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
 from swarm.cli.options.cookie_jar import is_cookie_jar, read_cookie_jar, select_cookies
-from swarm.crawler.extract.parse import check_selectors
-from swarm.crawler.jobs.options import options_of
+from swarm.client.jobs.limits import check_limit
+from swarm.client.jobs.option_types import Part
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.jobs.limits import check_limit
-from swarm.jobs.option_types import Part
-from swarm.urls.canonical import host_of, with_scheme
+from swarm.system.net.urls import host_of, with_scheme
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
 
@@ -72,7 +72,7 @@ class RequestArguments(NamedTuple):
         return request
 
     def _build(self, url: str) -> RequestOptions:
-        from swarm.web.own_request import read_options
+        from swarm.apps.crawler.web.own_request import read_options
 
         headers, cookie_headers = _read_headers(self.headers)
         cookies = _parse_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
@@ -208,7 +208,7 @@ def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
 
 
 def _read_jar(lines: Sequence[str], url: str, *, source: str) -> Iterator[str]:
-    from swarm.web.own_request import read_options
+    from swarm.apps.crawler.web.own_request import read_options
 
     cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
     reasons = ", ".join(f"{count} {reason}" for reason, count in omitted.most_common())

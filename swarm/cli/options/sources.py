@@ -17,18 +17,18 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final
 import attrs
 import orjson
 
+from swarm.apps.crawler.outputs.columns import free_names
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.flags import add_flags
-from swarm.crawler.outputs.columns import free_names
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.storage.scratch import ScratchDatabase, translate_scratch_errors
-from swarm.urls.canonical import canonical, canonical_with_fragment, route_of
+from swarm.system.files.scratch import ScratchDatabase, translate_scratch_errors
+from swarm.system.net.urls import canonical, canonical_with_fragment, route_of
 
 if TYPE_CHECKING:
     import sqlite3
 
-    from swarm.crawler.inputs.lists import InvalidLine, UrlList
-    from swarm.crawler.jobs.definition import JobDefinition
+    from swarm.apps.crawler.inputs.lists import InvalidLine, UrlList
+    from swarm.apps.crawler.jobs.definition import JobDefinition
 
 #: An argument that contains this is a URL, never a file name.
 SCHEME: Final = "://"
@@ -163,7 +163,7 @@ def _read_argument(source: str, options: InputOptions, urls: Urls) -> Iterator[t
 
 
 def _read_source(source: str, options: InputOptions, errors: _LineErrors, urls: Urls) -> Iterator[tuple[str, str]]:
-    from swarm.crawler.inputs.lists import Assumption, InvalidLine, SkippedRow
+    from swarm.apps.crawler.inputs.lists import Assumption, InvalidLine, SkippedRow
 
     source_name = "stdin" if source == STDIN else source
     notes = _Notes(source_name)
@@ -201,12 +201,12 @@ def _read_source(source: str, options: InputOptions, errors: _LineErrors, urls: 
 @contextlib.contextmanager
 def _open_list(file: BinaryIO, options: InputOptions, notes: _Notes) -> Iterator[UrlList]:
     """Choose a reader by the file's content, because stdin has no name and extensions are often wrong."""
-    from swarm.crawler.inputs.json_lists import read_json
-    from swarm.crawler.inputs.lists import read_list
-    from swarm.crawler.inputs.plain_text import is_workbook, open_text
+    from swarm.apps.crawler.inputs.json_lists import read_json
+    from swarm.apps.crawler.inputs.lists import read_list
+    from swarm.apps.crawler.inputs.plain_text import is_workbook, open_text
 
     if is_workbook(file):
-        from swarm.crawler.inputs.workbook import read_sheet
+        from swarm.apps.crawler.inputs.workbook import read_sheet
 
         sheet = read_sheet(file, options.sheet)
         for note in sheet.notes:
@@ -229,7 +229,7 @@ def _open(source: str) -> BinaryIO:
     try:
         file: Any = sys.stdin.buffer if source == STDIN else open(source, "rb")  # noqa: SIM115 -- the caller closes it
     except FileNotFoundError as exc:
-        from swarm.crawler.inputs.lists import suggest_url
+        from swarm.apps.crawler.inputs.lists import suggest_url
 
         suggestion = suggest_url(source)
         hint = f"if this is a URL, add the scheme: {suggestion}" if suggestion else "pass a file, a URL, or - for stdin"
@@ -281,7 +281,7 @@ class _Notes:
 
     def report_guessed_encoding(self, lines: Iterable[str], encoding: str) -> Iterator[str]:
         """Yield the lines, and show the first one that the guessed encoding affects."""
-        from swarm.crawler.inputs.plain_text import UNREADABLE
+        from swarm.apps.crawler.inputs.plain_text import UNREADABLE
 
         reported = False
         for line in lines:

@@ -8,7 +8,7 @@ from swarm.cli.base import print_notice
 from swarm.eth.descriptions import describe_budget, describe_cost
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire.payments import JobCost
 
 

@@ -14,10 +14,10 @@ from swarm.cli.output import print_json
 from swarm.cli.tables import print_pairs
 from swarm.eth.amounts import format_eth, parse_wei, show_wei
 from swarm.eth.job_costs import PaidJob, read_gas_price
-from swarm.formatting.counts import number_of
 from swarm.model import Settle
-from swarm.process.command_line import Command
 from swarm.protocol.refetches import estimate_refetches
+from swarm.system.process.command_line import Command
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
     from swarm.wire import AccountView

@@ -19,14 +19,14 @@ from swarm.cli.results.verification import verify_archive
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.errors import ApiError, ConfigurationError, ContentMismatch, MalformedInput, SwarmError
 from swarm.eth.amounts import show_wei
-from swarm.formatting.ids import shorten_address
-from swarm.formatting.terminal import unwrap
 from swarm.model import MAX_TIMESTAMP, RefusalCode, Status
-from swarm.process.command_line import Command, print_error
-from swarm.storage.outfile import check_outfile, open_outfile
+from swarm.system.files.outfile import check_outfile, open_outfile
+from swarm.system.process.command_line import Command, print_error
+from swarm.system.text.ids import shorten_address
+from swarm.system.text.terminal import unwrap
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.wire import Receipt
 
 #: A receipt failed verification.
@@ -141,8 +141,8 @@ def verify(
             raise ConfigurationError("--manifest requires a receipt, but the input is an archive")
         verify_archive(file, signer, ipfs, ipfs_timeout_s)
         return 0
-    from swarm.content.cid import verify_block
     from swarm.eth.vouchers import chain_task_id
+    from swarm.ipfs.cid import verify_block
     from swarm.protocol.receipts import check_receipt, read_receipt
 
     body = _read_receipts(file)
@@ -177,7 +177,7 @@ def verify(
 
 
 def _read_receipts(file: str) -> bytes:
-    from swarm.storage.car_file import is_car_file
+    from swarm.ipfs.car_file import is_car_file
 
     body = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
     if is_car_file(body):

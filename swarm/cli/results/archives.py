@@ -12,18 +12,18 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
+from swarm.apps.crawler.links.skips import DESCRIPTIONS, HEURISTIC_SKIPS, Skip
 from swarm.cli.base import Decorated, connect, print_warning
 from swarm.cli.references import latest_job
-from swarm.crawler.links.skips import DESCRIPTIONS, HEURISTIC_SKIPS, Skip
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.formatting.counts import number_of
 from swarm.model import Status
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.client import Client
-    from swarm.crawler.outputs.car.reader import Archive
-    from swarm.crawler.outputs.car.writer import WrittenArchive
-    from swarm.storage.kubo_node import KuboNode
+    from swarm.apps.crawler.outputs.car.reader import Archive
+    from swarm.apps.crawler.outputs.car.writer import WrittenArchive
+    from swarm.client.client import Client
+    from swarm.ipfs.kubo_node import KuboNode
     from swarm.wire import JobView
 
 SCHEME: Final = "ipfs://"
@@ -72,8 +72,8 @@ def is_archive(argument: str) -> bool:
         return True
     if not (os.path.isfile(argument) and os.access(argument, os.R_OK)):
         return False
-    from swarm.content.car import MAX_HEAD_BYTES
-    from swarm.storage.car_file import is_car_file
+    from swarm.ipfs.car import MAX_HEAD_BYTES
+    from swarm.ipfs.car_file import is_car_file
 
     with open(argument, "rb") as file:
         return is_car_file(file.read(MAX_HEAD_BYTES))
@@ -102,7 +102,7 @@ def open_job(argument: str | None, ipfs: str, timeout_s: float) -> Iterator[Sour
             job = latest_job(client, argument)
             yield Source(client, job, job)
         return
-    from swarm.crawler.outputs.car.transport import connect_archive
+    from swarm.apps.crawler.outputs.car.transport import connect_archive
 
     with open_archive(argument, ipfs, timeout_s) as archive, connect_archive(archive) as client:
         yield Source(client, archive.cid, argument, archive)
@@ -112,9 +112,9 @@ def open_job(argument: str | None, ipfs: str, timeout_s: float) -> Iterator[Sour
 @contextlib.contextmanager
 def open_archive(argument: str, ipfs: str, timeout_s: float) -> Iterator[Archive]:
     """Open a CAR file, or an archive that a Kubo node can find."""
-    from swarm.content.cid import parse_cid
-    from swarm.crawler.outputs.car.reader import Archive
-    from swarm.storage.car_file import CarFile
+    from swarm.apps.crawler.outputs.car.reader import Archive
+    from swarm.ipfs.car_file import CarFile
+    from swarm.ipfs.cid import parse_cid
 
     if _is_pipe(argument):
         raise explain_piped_archive()
@@ -133,7 +133,7 @@ def open_archive(argument: str, ipfs: str, timeout_s: float) -> Iterator[Archive
 
 
 def open_node(ipfs: str, timeout_s: float) -> contextlib.closing[KuboNode]:
-    from swarm.storage.kubo_node import KuboNode
+    from swarm.ipfs.kubo_node import KuboNode
 
     return contextlib.closing(KuboNode(ipfs, timeout_s=timeout_s, token=os.environ.get(TOKEN_VARIABLE)))
 

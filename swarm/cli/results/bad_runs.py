@@ -5,12 +5,12 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarm.crawler.outputs.target import TABLE, Target
-from swarm.formatting import shell
-from swarm.process.command_line import print_error
+from swarm.apps.crawler.outputs.target import TABLE, Target
+from swarm.system.process.command_line import print_error
+from swarm.system.text import shell
 
 if TYPE_CHECKING:
-    from swarm.client import Client
+    from swarm.client.client import Client
     from swarm.errors import BadRun
 
 

@@ -17,6 +17,15 @@ from zoneinfo import ZoneInfo
 
 import click
 
+from swarm.apps.crawler.outputs.database import Table, open_table
+from swarm.apps.crawler.outputs.downloads import save_files
+from swarm.apps.crawler.outputs.formats import write_rows
+from swarm.apps.crawler.outputs.rows import rows_of
+from swarm.apps.crawler.outputs.saving import default_rows, has_markdown, name_run, save, stream_rows
+from swarm.apps.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Target, describe_bare_name
+from swarm.apps.crawler.reports import catalog
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.reports.decisions import ExitCode, exit_code
 from swarm.cli.base import connect, expect_job, explain_not_found, job_argument, print_notice, print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.output import output_options, target_of, without_ids
@@ -33,28 +42,19 @@ from swarm.cli.results.archives import (
 from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
 from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.content.manifest import UrlOutcome, decode_manifest
-from swarm.crawler.outputs.database import Table, open_table
-from swarm.crawler.outputs.downloads import save_files
-from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.rows import rows_of
-from swarm.crawler.outputs.saving import default_rows, has_markdown, name_run, save, stream_rows
-from swarm.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Target, describe_bare_name
-from swarm.crawler.reports import catalog
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import ExitCode, exit_code
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.formatting.terminal import unwrap
 from swarm.model import DISCARDED, Status
-from swarm.process.command_line import EXIT_INTERRUPTED, Command
 from swarm.protocol.deliveries import expand_placeholders
-from swarm.storage.outfile import clean_up_on_signals, open_outfile
+from swarm.system.files.outfile import clean_up_on_signals, open_outfile
+from swarm.system.process.command_line import EXIT_INTERRUPTED, Command
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
+from swarm.system.text.terminal import unwrap
 
 if TYPE_CHECKING:
-    from swarm.client import Client, Result
-    from swarm.crawler.outputs.car.writer import WrittenArchive
-    from swarm.jobs.report import JobReport
+    from swarm.apps.crawler.outputs.car.writer import WrittenArchive
+    from swarm.client.client import Client, Result
+    from swarm.client.jobs.report import JobReport
     from swarm.protocol.schedules import RunView
 
 #: The interval at which ``--follow`` polls a schedule.
@@ -279,7 +279,7 @@ def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, r
 
 
 def _count_gap(builder: ReportBuilder, result: Result) -> None:
-    from swarm.pool.sent_code import SentRoute  # only jobs of calls need the pools
+    from swarm.apps.functions.pool.sent_code import SentRoute  # only jobs of calls need the pools
 
     if error := SentRoute(name="function", is_task=False, job=builder.job.id).find_gap_error(result):
         cause = str(error).partition("function()")[2]

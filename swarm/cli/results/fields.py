@@ -11,9 +11,9 @@ from swarm.cli.base import as_json, connect, expect_job, job_argument, print_not
 from swarm.cli.output import print_json
 from swarm.cli.references import latest_job
 from swarm.cli.tables import print_table
-from swarm.formatting.counts import number_of
-from swarm.formatting.terminal import fit
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.counts import number_of
+from swarm.system.text.terminal import fit
 from swarm.wire import ACCESS_LOST, FieldWarning, JobView
 
 

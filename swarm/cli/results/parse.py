@@ -14,34 +14,34 @@ import orjson
 from attrs import evolve
 from msgspec.structs import replace
 
-from swarm.api.results import WARNING, Result, describe_rendering
+from swarm.apps.crawler.links.scope import matches
+from swarm.apps.crawler.outputs.formats import write_rows
+from swarm.apps.crawler.outputs.markdown.documents import build_entries, describe_page
+from swarm.apps.crawler.outputs.saving import describe_selection, stream_rows, write_output
+from swarm.apps.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, Target, has_markdown_field
+from swarm.apps.crawler.reports import catalog
+from swarm.apps.crawler.reports.builder import ReportBuilder
+from swarm.apps.crawler.reports.decisions import exit_code
+from swarm.apps.crawler.web.encodings import charset_of
 from swarm.cli.base import expect_job, job_argument, print_notice
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.extraction import extraction_options, task_spec
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
 from swarm.cli.results.verdicts import print_report, print_verdict
+from swarm.client.results import WARNING, Result, describe_rendering
+from swarm.content.capture import Capture, TaskFailed
 from swarm.content.losses import FIELD_LOSSES
 from swarm.content.steps import JOIN_KEY, TEMPLATES, add_model
-from swarm.crawler.links.scope import matches
-from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.markdown.documents import build_entries, describe_page
-from swarm.crawler.outputs.saving import describe_selection, stream_rows, write_output
-from swarm.crawler.outputs.target import ARCHIVE_FORMATS, MARKDOWN_FORMATS, Target, has_markdown_field
-from swarm.crawler.reports import catalog
-from swarm.crawler.reports.builder import ReportBuilder
-from swarm.crawler.reports.decisions import exit_code
 from swarm.errors import BadRun, ConfigurationError
-from swarm.formatting.counts import number_of
-from swarm.formatting.terminal import unwrap
-from swarm.process.command_line import Command, print_error
-from swarm.storage.outfile import clean_up_on_signals
-from swarm.web.capture import Capture, TaskFailed
-from swarm.web.encodings import charset_of
+from swarm.system.files.outfile import clean_up_on_signals
+from swarm.system.process.command_line import Command, print_error
+from swarm.system.text.counts import number_of
+from swarm.system.text.terminal import unwrap
 from swarm.wire import ACCESS_LOST, ROWS_LOST, FieldWarning
 
 if TYPE_CHECKING:
-    from swarm.client import Client, Page
+    from swarm.client.client import Client, Page
     from swarm.content.manifest import UrlOutcome
 
 
@@ -209,8 +209,8 @@ def _parse_job(
     """Yield batches of a job's results with new rows. The ``known`` tasks are not parsed, and have no content."""
     from anyio.from_thread import start_blocking_portal
 
-    from swarm.api.content import measure_result, prefetch
-    from swarm.crawler.parsing.parser import open_parser
+    from swarm.apps.crawler.parsing.parser import open_parser
+    from swarm.client.content import measure_result, prefetch
 
     original = next((task.spec for task in client.tasks(job=job)), {})
     globs = original.get("extract_from", ())

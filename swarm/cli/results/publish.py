@@ -10,22 +10,22 @@ from typing import IO, TYPE_CHECKING
 
 import click
 
+from swarm.apps.crawler.outputs.spool import spool_directory
 from swarm.cli.base import expect_job, print_notice, print_warning
 from swarm.cli.output import counts_text, format_size
 from swarm.cli.results.archives import Source, ipfs_options, open_job, open_node, report_archive, report_gaps
 from swarm.cli.results.fields import print_warnings
 from swarm.cli.results.verdicts import print_budget_stop
 from swarm.cli.results.verification import check_rebuilt
-from swarm.crawler.outputs.spool import spool_directory
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.formatting import shell
-from swarm.formatting.counts import number_of
-from swarm.process.command_line import Command
-from swarm.storage.outfile import translate_write_errors
+from swarm.system.files.outfile import translate_write_errors
+from swarm.system.process.command_line import Command
+from swarm.system.text import shell
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.api.results import Result
-    from swarm.crawler.outputs.car.writer import WrittenArchive
+    from swarm.apps.crawler.outputs.car.writer import WrittenArchive
+    from swarm.client.results import Result
 
 
 @click.command(
@@ -79,10 +79,10 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
 
 def _write(source: Source, file: IO[bytes]) -> tuple[WrittenArchive, list[str]]:
     """Write a job's archive, and return it with the possible secrets in it."""
+    from swarm.apps.crawler.outputs.car.saving import wait_until_final
+    from swarm.apps.crawler.outputs.car.writer import write_archive
     from swarm.cli.results.secret_scan import SecretScan
-    from swarm.crawler.outputs.car.saving import wait_until_final
-    from swarm.crawler.outputs.car.writer import write_archive
-    from swarm.storage.car_file import CarWriter
+    from swarm.ipfs.car_file import CarWriter
 
     def reject_unreadable(result: Result) -> None:
         if result.problem is not None:

@@ -10,8 +10,8 @@ from urllib.parse import unquote
 
 import msgspec
 
-from swarm.formatting.secrets import ACCESS_TOKEN, find_secret, is_sensitive_name
 from swarm.stored_text import names_proxy
+from swarm.system.text.secrets import ACCESS_TOKEN, find_secret, is_sensitive_name
 
 if TYPE_CHECKING:
     from swarm.content.manifest import Manifest, UrlOutcome

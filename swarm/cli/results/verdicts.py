@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from swarm.apps.crawler.links.skips import Skip
+from swarm.apps.crawler.reports import catalog
+from swarm.apps.crawler.reports.status import report_status
 from swarm.cli.base import print_notice, print_warning
 from swarm.cli.output import format_advice
 from swarm.cli.results.fields import print_repairs, print_warnings
-from swarm.crawler.links.skips import Skip
-from swarm.crawler.reports import catalog
-from swarm.crawler.reports.status import report_status
-from swarm.jobs.report import JobFinding, JobReport, Severity
+from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.wire import JobView
 
 #: The root's warnings are printed in full before the verdict, which only refers to them.

@@ -14,13 +14,13 @@ from swarm.cli.results.fields import print_repairs, print_warnings
 from swarm.cli.results.verdicts import print_budget_stop
 from swarm.cli.tables import print_pairs
 from swarm.errors import InvalidArchive
-from swarm.formatting.counts import number_of
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
-    from swarm.api.results import Result
+    from swarm.apps.crawler.outputs.car.reader import Archive
+    from swarm.apps.crawler.outputs.car.writer import WrittenArchive
+    from swarm.client.results import Result
     from swarm.content.manifest import Manifest
-    from swarm.crawler.outputs.car.reader import Archive
-    from swarm.crawler.outputs.car.writer import WrittenArchive
     from swarm.protocol.archives import ArchivedTask
 
 
@@ -52,8 +52,8 @@ def verify_archive(argument: str, signer: str | None, ipfs: str, timeout_s: floa
     Raises:
         SwarmError: The archive is invalid, unsigned, or signed with another key than ``signer``.
     """
-    from swarm.crawler.outputs.car.transport import connect_archive
-    from swarm.crawler.outputs.car.writer import write_archive
+    from swarm.apps.crawler.outputs.car.transport import connect_archive
+    from swarm.apps.crawler.outputs.car.writer import write_archive
 
     def reject_unreadable(result: Result) -> None:
         if result.problem is not None:

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from swarm.eth.amounts import format_eth
-from swarm.formatting.counts import list_names, number_of
-from swarm.formatting.durations import age, format_run_time
-from swarm.formatting.ids import shorten_id
-from swarm.formatting.sizes import format_bytes
-from swarm.formatting.terminal import escape_line
-from swarm.process.log_sentences import Sentences, add_remedy, describe_event
-from swarm.process.screen import Screen
+from swarm.system.process.log_sentences import Sentences, add_remedy, describe_event
+from swarm.system.process.screen import Screen
+from swarm.system.text.counts import list_names, number_of
+from swarm.system.text.durations import age, format_run_time
+from swarm.system.text.ids import shorten_id
+from swarm.system.text.sizes import format_bytes
+from swarm.system.text.terminal import escape_line
 from swarm.wire.network import BOOTSTRAP, DHT, DIRECT, HOLE_PUNCH, INBOUND, KNOWN, MDNS, WEBSOCKET
 from swarm.worker.status import ProcessStatus, WorkerStatus
 

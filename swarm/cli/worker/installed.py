@@ -18,14 +18,14 @@ from swarm import __version__
 from swarm.cli.worker import program
 from swarm.cli.worker.options import load_settings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError
-from swarm.formatting import shell
 from swarm.installer.line import quote_for_powershell
-from swarm.process.command_line import print_error
-from swarm.process.fast_import import configure_process
-from swarm.process.init import fork_if_init
+from swarm.system.process.command_line import print_error
+from swarm.system.process.fast_import import configure_process
+from swarm.system.process.init import fork_if_init
+from swarm.system.text import shell
 
 if TYPE_CHECKING:
-    from swarm.process.services import Supervisor
+    from swarm.system.process.services import Supervisor
 
 #: The first argument when the root's script starts this module.
 _AFTER_INSTALL: Final = "after-install"
@@ -115,8 +115,8 @@ def _has_options(options: dict[str, Any]) -> bool:
 
 
 def _is_member(directory: Path, link: str) -> bool:
-    from swarm.api.credentials import read_membership
     from swarm.protocol.signing import parse_join_link
+    from swarm.worker.api.credentials import read_membership
 
     member = read_membership(directory)
     return member is not None and member.key_id == parse_join_link(link).key_id

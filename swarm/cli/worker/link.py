@@ -9,10 +9,10 @@ from typing import Final
 import attrs
 import click
 
-from swarm.api.address import is_https
-from swarm.api.credentials import read_membership, read_settings
+from swarm.client.address import is_https
 from swarm.errors import ConfigurationError, UnreachableError
 from swarm.protocol.signing import JoinLink, format_join_link
+from swarm.worker.api.credentials import read_membership, read_settings
 from swarm.worker.settings import WorkerSettings
 
 #: Roots normally respond within a second, but busy ones take longer.

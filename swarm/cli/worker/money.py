@@ -20,9 +20,9 @@ from swarm.cli.worker.options import load_settings
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
-from swarm.formatting.terminal import fit
-from swarm.process.command_line import Command, setting_option
-from swarm.process.settings import declared
+from swarm.system.process.command_line import Command, setting_option
+from swarm.system.process.settings import declared
+from swarm.system.text.terminal import fit
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:

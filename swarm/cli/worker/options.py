@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import attrs
 
-from swarm.formatting import shell
-from swarm.process.command_line import setting_option
-from swarm.process.settings import Declared, declared, load, split_values
+from swarm.system.process.command_line import setting_option
+from swarm.system.process.settings import Declared, declared, load, split_values
+from swarm.system.text import shell
 from swarm.worker.settings import ROOT_PREFIX, WorkerSettings
 
 data_option: Final = setting_option(next(setting for setting in declared(WorkerSettings) if setting.field == "data"))

@@ -11,8 +11,8 @@ import click
 
 from swarm.cli.worker.options import data_option, load_settings, suggest_command
 from swarm.errors import ConfigurationError
-from swarm.process.command_line import Command
 from swarm.protocol.identity import is_locked, read_address
+from swarm.system.process.command_line import Command
 from swarm.worker.settings import PAUSE_FILE, RELEASE_FILE
 from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 

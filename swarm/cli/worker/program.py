@@ -22,12 +22,12 @@ from swarm import __version__
 from swarm.cli.worker.options import data_option, describe_options, has_default_data, load_settings
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
-from swarm.process.arguments import hide_arguments
-from swarm.process.command_line import Command, HelpSections, run, setting_option, warn_about_comments
-from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
-from swarm.process.init import fork_if_init
-from swarm.process.outlets import guard_output
-from swarm.process.settings import ENVIRONMENT_PREFIX, declared
+from swarm.system.process.arguments import hide_arguments
+from swarm.system.process.command_line import Command, HelpSections, run, setting_option, warn_about_comments
+from swarm.system.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
+from swarm.system.process.init import fork_if_init
+from swarm.system.process.outlets import guard_output
+from swarm.system.process.settings import ENVIRONMENT_PREFIX, declared
 from swarm.worker.settings import WorkerSettings
 
 EXIT_DRAINED: Final = 0
@@ -189,13 +189,13 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         described = describe_options(settings, options, os.environ)
     import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start")
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
-    from swarm.process.logs import configure, configure_screen
-    from swarm.process.screen import open_screen
+    from swarm.system.process.logs import configure, configure_screen
+    from swarm.system.process.screen import open_screen
     from swarm.worker.start import check_platform, start
 
     check_platform(settings)
     if settings.runs_sent_code:
-        import_lean("swarm.worker.code.executor")  # preload while waiting for the link
+        import_lean("swarm.apps.functions.worker.executor")  # preload while waiting for the link
     say: Callable[[str], None] = click.echo
     show_status = None
     if screen := click.get_current_context().with_resource(open_screen(sys.stdout)):
@@ -207,9 +207,9 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     if link == "-" and not settings.crawl:
         link = sys.stdin.readline()
     elif link == "-":
-        from swarm.crawler.parsing.parser_client import ParserProcess
+        from swarm.apps.crawler.parsing.parser_client import ParserProcess
 
-        import_lean("httpcore", "swarm.crawler.executors.crawl")  # preload while waiting for the link
+        import_lean("httpcore", "swarm.apps.crawler.executors.crawl")  # preload while waiting for the link
         link = sys.stdin.readline()
         if not any((settings.tasks, settings.local_pool, settings.cores)):  # these start a parser at their first page
             parser = ParserProcess()  # any earlier, it would compete with a local root that is starting

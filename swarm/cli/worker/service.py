@@ -20,13 +20,13 @@ from swarm.cli.worker.link import last_swarm
 from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
-from swarm.net.plain_http import PLAIN_HTTP_VARIABLE
-from swarm.process.logs import configure, configure_screen
-from swarm.process.screen import open_screen
-from swarm.process.services import POLL_INTERVAL_S, Launchd, Service, Supervisor
-from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
-from swarm.process.supervisors import choose_supervisor
 from swarm.protocol.identity import write_private
+from swarm.system.net.plain_http import PLAIN_HTTP_VARIABLE
+from swarm.system.process.logs import configure, configure_screen
+from swarm.system.process.screen import open_screen
+from swarm.system.process.services import POLL_INTERVAL_S, Launchd, Service, Supervisor
+from swarm.system.process.settings import ENVIRONMENT_PREFIX, declared, load
+from swarm.system.process.supervisors import choose_supervisor
 from swarm.worker.directory import describe_host, is_private
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
 from swarm.worker.start import start

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.worker.options import data_option, load_settings
-from swarm.formatting.durations import age
-from swarm.formatting.terminal import fit
-from swarm.process.command_line import Command
+from swarm.system.process.command_line import Command
+from swarm.system.text.durations import age
+from swarm.system.text.terminal import fit
 
 if TYPE_CHECKING:
     from swarm.worker.status import WorkerStatus

@@ -18,8 +18,8 @@ from swarm.cli.worker.money import build_wallet_report
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.eth.amounts import format_eth
-from swarm.process.command_line import Command, setting_option
-from swarm.process.settings import declared
+from swarm.system.process.command_line import Command, setting_option
+from swarm.system.process.settings import declared
 from swarm.worker.caches import delete_caches
 from swarm.worker.settings import WorkerSettings
 

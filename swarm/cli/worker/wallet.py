@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.eth.amounts import format_eth
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import format_time
 from swarm.model import MAX_TIMESTAMP
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import format_time
 
 #: The rest of the report does not need the root, so it does not wait long.
 ROOT_TIMEOUT_S: Final = 3.0
@@ -18,8 +18,8 @@ ROOT_TIMEOUT_S: Final = 3.0
 
 def fetch_earnings(directory: Path) -> dict[str, int] | None:
     """Ask the root for the worker's earnings in both settlement modes. Return None if it does not report them."""
-    from swarm.api.http import ApiHttp, decode_data
-    from swarm.doctor.directory import find_home
+    from swarm.cli.doctor.directory import find_home
+    from swarm.client.http import ApiHttp, decode_data
     from swarm.wire.payments import EarningsView
 
     home = find_home(directory, is_named=True)

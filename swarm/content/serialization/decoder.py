@@ -17,7 +17,7 @@ from swarm.content.serialization import instances, registry
 from swarm.content.serialization.files import ReceivedFile
 from swarm.content.serialization.layout import read_record, split_pairs, split_record
 from swarm.errors import MalformedInput
-from swarm.process.extras import install_hint
+from swarm.system.process.extras import install_hint
 
 #: Keys that are chosen to collide take quadratic time to insert. Ordinary keys need far less processor time than this.
 _HASHING_BASE_S: Final = 1.0

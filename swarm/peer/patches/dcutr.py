@@ -18,10 +18,10 @@ from libp2p.relay.circuit_v2.dcutr import PROTOCOL_ID, DCUtRProtocol
 from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
-from swarm.net.interfaces import IpAddress, find_source_address, is_public
 from swarm.peer.addresses import AddressRule, PeerAddress, parse_address
 from swarm.peer.patches.host import DIAL_ADDRESS_S, get_swarm
 from swarm.peer.patches.tcp import open_tcp_connection
+from swarm.system.net.interfaces import IpAddress, find_source_address, is_public
 
 log = structlog.get_logger(__name__)
 

@@ -50,12 +50,12 @@ from libp2p.utils.varint import read_varint_prefixed_bytes_limited
 from multiaddr import Multiaddr
 
 from swarm.errors import MalformedInput
-from swarm.net.interfaces import IpAddress
 from swarm.peer.patches.overhead import EagerLock, patch_overhead
 from swarm.peer.patches.peerstore import HardenedPeerStore
 from swarm.peer.patches.tcp import Tcp, patch_tcp
 from swarm.peer.psk import patch_psk
 from swarm.peer.rate_limit import PeerRateLimiter
+from swarm.system.net.interfaces import IpAddress
 
 log = structlog.get_logger(__name__)
 

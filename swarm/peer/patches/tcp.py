@@ -15,7 +15,7 @@ from libp2p.transport.tcp.tcp import TCP
 from multiaddr import Multiaddr
 
 from swarm.peer.addresses import PeerAddress, parse_address
-from swarm.process.portable import list_port_sharing_options
+from swarm.system.process.portable import list_port_sharing_options
 
 
 class Tcp(TCP):

@@ -9,10 +9,10 @@ from typing import Final
 import attrs
 import trio
 
-from swarm.content.cid import LEAF_BYTES, Link, is_raw, parse_file_node, raw_cid
 from swarm.content.manifest import ContentRef
-from swarm.content.walk import MAX_DAG_BLOCKS
 from swarm.errors import MalformedInput
+from swarm.ipfs.cid import LEAF_BYTES, Link, is_raw, parse_file_node, raw_cid
+from swarm.ipfs.walk import MAX_DAG_BLOCKS
 from swarm.model import Cid
 
 #: Switching to a thread costs more than copying a small leaf.

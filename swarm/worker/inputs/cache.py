@@ -26,17 +26,17 @@ import attrs
 import structlog
 import trio
 
+from swarm.apps.functions.presence import get_activity
 from swarm.content.call_reports import INPUT_TOO_LARGE
-from swarm.content.cid import parse_cid
-from swarm.content.file_archive import is_file_archive
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
-from swarm.functions.presence import get_activity
+from swarm.ipfs.blocks import measure_usable_space
+from swarm.ipfs.cid import parse_cid
+from swarm.ipfs.file_archive import is_file_archive
 from swarm.model import Cid
-from swarm.process.retention import delete_tree
-from swarm.storage.blocks import measure_usable_space
-from swarm.storage.disk_full import is_out_of_space
+from swarm.system.files.disk_full import is_out_of_space
+from swarm.system.process.retention import delete_tree
 from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot

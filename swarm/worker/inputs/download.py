@@ -20,13 +20,13 @@ import attrs
 import structlog
 import trio
 
-from swarm.content.cid import LEAF_BYTES
+from swarm.apps.functions.presence import get_activity
 from swarm.errors import ClosedError, SwarmError, UnreachableError
 from swarm.executors.base import TaskDeferred, TaskFailed
-from swarm.functions.presence import get_activity
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Cid
-from swarm.net.backoff import backoff
 from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
+from swarm.system.net.backoff import backoff
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.preparations import get_progress

@@ -8,10 +8,10 @@ from typing import Final, Protocol, TypeVar
 
 import trio
 
-from swarm.content.cid import verify_block
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskDeferred, TaskFailed
+from swarm.ipfs.cid import verify_block
 from swarm.model import Cid, RefusalCode, TaskId
 from swarm.protocol.inputs import PERMIT_TTL_S, Permit
 
@@ -24,7 +24,7 @@ _T = TypeVar("_T")
 
 
 class InputApi(Protocol):
-    """The part of ``swarm.api.client.ApiClient`` that reads inputs."""
+    """The part of ``swarm.worker.api.client.ApiClient`` that reads inputs."""
 
     async def fetch_input_permit(self, task: TaskId, cid: Cid, /) -> Permit: ...
 

@@ -11,15 +11,15 @@ import msgspec
 import trio
 from cachetools import TTLCache
 
+from swarm.apps.functions.presence import get_activity
 from swarm.content.calls import Call
-from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
 from swarm.executors.base import INPUT_UNAVAILABLE, TaskFailed
-from swarm.functions.presence import get_activity
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, raw_cid
 from swarm.model import Cid, JobId
 from swarm.protocol.inputs import PERMIT_TTL_S
-from swarm.storage.blocks import BlockStore
 from swarm.wire import TaskBody
 from swarm.wire.preparations import FILES
 from swarm.worker.inputs.blocks import BlockFile

@@ -12,10 +12,10 @@ from collections.abc import Container, Iterator, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarm.content.cid import Link
-from swarm.content.file_archive import MAX_MEMBERS, Action, Stored, read_archive, write_file
-from swarm.content.trees import measure_member
 from swarm.errors import MalformedInput
+from swarm.ipfs.cid import Link
+from swarm.ipfs.file_archive import MAX_MEMBERS, Action, Stored, read_archive, write_file
+from swarm.ipfs.trees import measure_member
 from swarm.model import Cid
 
 

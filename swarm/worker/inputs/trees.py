@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from swarm.content.cid import LEAF_BYTES
-from swarm.content.trees import Member, measure_member, read_members
+from swarm.ipfs.cid import LEAF_BYTES
+from swarm.ipfs.trees import Member, measure_member, read_members
 from swarm.worker.inputs.snapshots import Snapshot
 
 _SIZE_FILE: Final = ".size"

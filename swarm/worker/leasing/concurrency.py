@@ -8,7 +8,7 @@ from typing import Final
 import attrs
 
 from swarm.executors.families import get_family
-from swarm.process.descriptors import raise_descriptor_limit
+from swarm.system.process.descriptors import raise_descriptor_limit
 from swarm.wire import MAX_SLOTS
 from swarm.worker.settings import WorkerSettings
 

@@ -42,7 +42,7 @@ Apply = Callable[[Iterable[Effect]], None]
 
 
 class PollClient(Protocol):
-    """The polling interface of ``swarm.api.client.ApiClient``."""
+    """The polling interface of ``swarm.worker.api.client.ApiClient``."""
 
     @property
     def sessions(self) -> int:

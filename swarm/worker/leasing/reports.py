@@ -10,8 +10,8 @@ import attrs
 import msgspec
 
 from swarm.model import Reason, RefusalCode, TaskId
-from swarm.net.backoff import backoff_delay
 from swarm.protocol.poll import Done, Failed, Outcome
+from swarm.system.net.backoff import backoff_delay
 from swarm.wire import MAX_POLL_BYTES, MAX_SLOTS, ErrorBody, encode
 from swarm.worker.leasing.effects import Entry, Settled, Verdict
 from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S

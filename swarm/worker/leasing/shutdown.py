@@ -16,9 +16,9 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.formatting.counts import number_of
-from swarm.formatting.durations import age
-from swarm.functions.process import STOP_SIGNALS
+from swarm.apps.functions.process import STOP_SIGNALS
+from swarm.system.text.counts import number_of
+from swarm.system.text.durations import age
 from swarm.wire.workers import DUPLICATE_IDENTITY
 from swarm.worker.leasing.effects import Effect
 from swarm.worker.leasing.lease_table import Lease, Stage

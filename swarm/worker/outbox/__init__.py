@@ -1,4 +1,4 @@
 """Durable storage and upload of results.
 
-It may import ``swarm.storage``, but neither the worker's other stages nor crawler code.
+It may import ``swarm.ipfs``, but neither the worker's other stages nor crawler code.
 """

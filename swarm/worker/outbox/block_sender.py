@@ -18,13 +18,13 @@ from typing import Final, Protocol
 import structlog
 import trio
 
-from swarm.content.bundle import encode_bundle, group_blocks
-from swarm.content.frames import CompressedBlock, decompress
 from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, SwarmError
+from swarm.ipfs.bundle import encode_bundle, group_blocks
+from swarm.ipfs.frames import CompressedBlock, decompress
 from swarm.model import Cid, RefusalCode, TaskId
-from swarm.net.backoff import backoff
-from swarm.net.byte_counts import add_transfer
+from swarm.system.net.backoff import backoff
+from swarm.system.net.byte_counts import add_transfer
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.backlog import BacklogMeter
 from swarm.worker.outbox.records import JournalRecord
@@ -46,7 +46,7 @@ Key = tuple[TaskId, int]
 
 
 class PutBlocks(Protocol):
-    """A blocking uploader, such as ``swarm.storage.ipfs.IpfsUploader``. One thread uses it at a time."""
+    """A blocking uploader, such as ``swarm.ipfs.kubo.IpfsUploader``. One thread uses it at a time."""
 
     def put_blocks(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
         """Upload blocks to the IPFS API. May raise ``IpfsUnreachable``."""

@@ -14,8 +14,8 @@ from swarm.content.manifest import ContentRef
 from swarm.errors import StoreFull
 from swarm.executors.base import TaskFailed
 from swarm.model import Reason
-from swarm.process.portable import OPEN_WITHOUT_WAITING
 from swarm.protocol.inputs import MAX_INPUT_BYTES
+from swarm.system.process.portable import OPEN_WITHOUT_WAITING
 from swarm.worker.outbox.storage import PIECE_BYTES, Storage
 
 _NO_ROOM_HINT: Final = "free some disk space on the worker, or raise its --max-disk"

@@ -7,10 +7,10 @@ import ipaddress
 from typing import Final
 from urllib.parse import urlsplit
 
-from swarm.api.address import is_https
-from swarm.api.client import ApiClient
-from swarm.process.lazy import import_exclusively
+from swarm.client.address import is_https
+from swarm.system.process.lazy import import_exclusively
 from swarm.wire import Settings
+from swarm.worker.api.client import ApiClient
 from swarm.worker.outbox.block_sender import PutBlocks
 
 UPLOAD_TIMEOUT_S: Final = 30.0
@@ -49,8 +49,8 @@ async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bo
 
 def open_uploader(api: ApiClient) -> PutBlocks:
     """Create an uploader for the current endpoint."""
-    import_exclusively("swarm.storage.ipfs")  # it is slow, so the peer may still be importing libp2p
-    from swarm.storage.ipfs import IpfsUploader
+    import_exclusively("swarm.ipfs.kubo")  # it is slow, so the peer may still be importing libp2p
+    from swarm.ipfs.kubo import IpfsUploader
 
     address, is_root = ipfs_address(api.settings, api.url)
     if not is_root:

@@ -22,12 +22,12 @@ import msgspec
 import structlog
 import trio
 
-from swarm.content.frames import CompressedBlock
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, StoreFull
+from swarm.ipfs.frames import CompressedBlock
 from swarm.model import Cid, TaskId
 from swarm.protocol.poll import Done, Failed
-from swarm.storage import sqlite_file
-from swarm.storage.disk_full import translate_disk_full
+from swarm.system.files import sqlite_file
+from swarm.system.files.disk_full import translate_disk_full
 from swarm.wire import decode, encode
 from swarm.worker.outbox.records import JournalRecord, State
 

@@ -6,7 +6,7 @@ import enum
 
 import attrs
 
-from swarm.content.frames import CompressedBlock
+from swarm.ipfs.frames import CompressedBlock
 from swarm.model import JobId, TaskId
 from swarm.protocol.poll import Done, Failed
 

@@ -17,13 +17,13 @@ import structlog
 import trio
 from cachetools import FIFOCache
 
-from swarm.content.cid import LEAF_BYTES, FileBuilder, build, is_raw
-from swarm.content.frames import CompressedBlock, compress, decompress
 from swarm.content.manifest import ContentRef
-from swarm.content.walk import MissingWalk
 from swarm.errors import StoreFull, SwarmError
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, FileBuilder, build, is_raw
+from swarm.ipfs.frames import CompressedBlock, compress, decompress
+from swarm.ipfs.walk import MissingWalk
 from swarm.model import Cid
-from swarm.storage.blocks import BlockStore
 from swarm.worker.outbox.batches import Batches
 
 log = structlog.get_logger()

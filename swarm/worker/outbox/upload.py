@@ -19,13 +19,13 @@ import msgspec
 import structlog
 import trio
 
-from swarm.content.cid import build
-from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, decode_manifest, encode_manifest
 from swarm.errors import MalformedInput, StoreFull, SwarmError
+from swarm.ipfs.cid import build
+from swarm.ipfs.frames import CompressedBlock
 from swarm.model import Cid, JobId, Reason, TaskId
-from swarm.process.logs import working_on
 from swarm.protocol.poll import CompletionProof, Done, Failed, Grant
+from swarm.system.process.logs import working_on
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
 from swarm.worker.outbox.block_sender import (
     FIRST_WAIT_S,

@@ -12,7 +12,6 @@ from typing import Final
 
 import attrs
 
-from swarm.content.cid import parse_cid
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import (
     EMPTY_TASKS_ROOT,
@@ -23,6 +22,7 @@ from swarm.eth.vouchers import (
     next_tasks_root,
     voucher_signer,
 )
+from swarm.ipfs.cid import parse_cid
 from swarm.model import Address, Cid, TaskId, Wei
 from swarm.protocol.poll import SignedVoucher
 

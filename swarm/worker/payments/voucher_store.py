@@ -23,8 +23,8 @@ from swarm.eth.vouchers import SIGNATURE_BYTES, Escrow, Voucher
 from swarm.model import Address, TaskId, Wei
 from swarm.protocol.poll import Done
 from swarm.protocol.statements import IOU_TTL_S
-from swarm.storage import sqlite_file
-from swarm.storage.disk_full import translate_disk_full
+from swarm.system.files import sqlite_file
+from swarm.system.files.disk_full import translate_disk_full
 from swarm.worker.payments.voucher_checks import Account, Expected, VerifiedVoucher
 
 VOUCHERS_FILE: Final = "vouchers.db"

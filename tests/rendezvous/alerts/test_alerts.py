@@ -36,8 +36,8 @@ from rendezvous.alerts.watch import (
 from rendezvous.alerts.webhook import MAX_QUEUED, Webhook, read_secret
 from rendezvous.settings import RootSettings
 from rendezvous.wiring import webhook_of
-from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, StoreFull
+from swarm.ipfs.cid import raw_cid
 
 SECRET = b"a secret of the tests"
 

@@ -19,9 +19,9 @@ from harness.api import HELLO, ApiHarness, Caller, Reply, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.ledger.models.admin_ops import SetAntiAffinity
 from rendezvous.ledger.models.ops import HoldHost, SetHostPace
-from rendezvous.policy import affinity, quarantine
-from rendezvous.policy.hours import parse_hours
-from swarm.formatting.hours import Hours
+from rendezvous.ledger.policy import affinity, quarantine
+from rendezvous.ledger.policy.hours import parse_hours
+from swarm.system.text.hours import Hours
 from swarm.wire import Hello, NewTask
 
 HOST = "site.example"

@@ -17,8 +17,8 @@ from harness.scene import Scene
 from rendezvous.fleet.load import STUCK_S, WINDOW_S, LoadMeter
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.load import MAX_IN_PROGRESS, MAX_REPORT_AFTER_S
-from rendezvous.policy.pauses import Scope
+from rendezvous.ledger.policy.load import MAX_IN_PROGRESS, MAX_REPORT_AFTER_S
+from rendezvous.ledger.policy.pauses import Scope
 from swarm.wire import Requires
 from tests.rendezvous.api.dispatch.test_session import open_session
 
@@ -58,7 +58,7 @@ def test_delay_ends_with_the_load(is_read_meanwhile: bool) -> None:
 async def test_loaded_root_requests_a_delay_unless_the_worker_holds_a_new_task(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, backlog_s: float, delay_s: float | None
 ) -> None:
-    monkeypatch.setattr("rendezvous.policy.load.BACKLOG_S", backlog_s)
+    monkeypatch.setattr("rendezvous.ledger.policy.load.BACKLOG_S", backlog_s)
     async with running_api(tmp_path) as api:
         alice = await api.worker("alice")
         assert "report_after_s" not in await alice.poll(want=1)

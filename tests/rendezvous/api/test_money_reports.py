@@ -11,7 +11,7 @@ import pytest
 
 from harness.api import running_api
 from rendezvous.ledger.models.ops import Probe
-from rendezvous.money.tally import MAX_BACKLOG
+from rendezvous.ledger.money.tally import MAX_BACKLOG
 from swarm.errors import LedgerUnavailable
 from swarm.wire.payments import EarningsView, EthereumSettings
 

@@ -21,8 +21,8 @@ from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.fleet.timing import SILENT_S
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.state.live_workers import LIVE_S
-from rendezvous.policy.eligibility import WorkerFacts
 from swarm.errors import IpfsUnreachable, LedgerUnavailable, MalformedInput, SwarmError
 from swarm.model import RefusalCode
 from swarm.protocol.signing import verify_settings

@@ -10,7 +10,7 @@ from harness import api as api_harness
 from harness.api import running_api
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.commands.last_start import save_options
-from swarm.doctor.directory import check_root, find_home
+from swarm.cli.doctor.directory import check_root, find_home
 
 HELLO = msgspec.to_builtins(api_harness.HELLO)
 FULL = {"code": "disk_full", "message": "/data: no space left on the disk", "hint": "free up space"}

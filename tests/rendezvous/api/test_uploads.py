@@ -6,9 +6,9 @@ from pathlib import Path
 
 from harness.api import running_api
 from rendezvous.api.http.uploads import IDLE_TIMEOUT_S, MAX_UPLOAD_BYTES, MAX_UPLOADS_PER_KEY, PendingUploads
-from swarm.api.parts import UPLOAD_HEADER, UPLOAD_LOST
-from swarm.content.bundle import encode_bundles
-from swarm.content.cid import raw_cid
+from swarm.client.parts import UPLOAD_HEADER, UPLOAD_LOST
+from swarm.ipfs.bundle import encode_bundles
+from swarm.ipfs.cid import raw_cid
 from swarm.model import RefusalCode
 from swarm.worker.outbox.storage import compress_file
 

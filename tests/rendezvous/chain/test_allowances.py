@@ -6,7 +6,7 @@ from harness.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from harness.ledger import new_task
 from harness.services.hardhat import Chain
 from rendezvous.ledger.models.admin_ops import SetAllowance
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.model import Status
 
 

@@ -25,9 +25,9 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractEvent, TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.view import OutboxRules
+from rendezvous.ledger.money.ops import Intent, IntentKind, IntentState
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.money.ops import Intent, IntentKind, IntentState
-from rendezvous.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.vouchers import chain_task_id
 from swarm.model import TaskId

@@ -11,8 +11,8 @@ from eth_account import Account
 from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconciled
 from harness.services.hardhat import Chain, Hardhat
 from rendezvous.cli import run
-from rendezvous.money.ops import IntentKind, IntentState
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.ops import IntentKind, IntentState
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import redeem_data
 from tests.rendezvous.chain.test_channels import covered, key_of, reverts_with, send, submit, voucher_of, work

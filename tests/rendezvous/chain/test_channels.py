@@ -17,8 +17,8 @@ from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner
 from rendezvous.chain.rpc import Rpc
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.money.ops import AddIntent, IntentKind, IntentState
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.ops import AddIntent, IntentKind, IntentState
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.calldata import redeem_data, release_data
 from swarm.eth.vouchers import Escrow, Voucher, compact_signature, sign_voucher, voucher_digest, voucher_signer

@@ -25,11 +25,11 @@ from rendezvous.commands.ledger import existing_ledger
 from rendezvous.directory import ContractFile, find_directory
 from rendezvous.ledger.cluster.registry import register, unregister
 from rendezvous.ledger.cluster.roles import RootInfo
-from rendezvous.money.ops import ClaimSender
+from rendezvous.ledger.money.ops import ClaimSender
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, UnreachableError
-from swarm.net.bind import Bind
+from swarm.system.net.bind import Bind
 
 Run = Callable[..., int]
 

@@ -21,7 +21,7 @@ from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.outbox import SenderLost
 from rendezvous.chain.rpc import open_rpc
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
-from rendezvous.money.ops import (
+from rendezvous.ledger.money.ops import (
     AddIntent,
     ClaimSender,
     IntentKind,
@@ -30,7 +30,7 @@ from rendezvous.money.ops import (
     RetryParked,
     SenderHeld,
 )
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.errors import RpcUnreachable
 from swarm.eth import calldata
 from swarm.eth.vouchers import chain_task_id

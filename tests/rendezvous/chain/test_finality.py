@@ -15,7 +15,7 @@ from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.rpc import Call
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
-from rendezvous.money.ops import ResumeSender
+from rendezvous.ledger.money.ops import ResumeSender
 from swarm.errors import RpcError
 from tests.rendezvous.chain.edges import nonce, send_foreign, transaction_states
 

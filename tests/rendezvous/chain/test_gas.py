@@ -22,18 +22,18 @@ from rendezvous.dashboard.progress import forecasts
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Assign, Assignable
-from rendezvous.money import reader
-from rendezvous.money.gas import DAY_S
-from rendezvous.money.headroom import read_job_hold
-from rendezvous.money.ops import IntentKind, IntentState, RequireLimits
-from rendezvous.money.reader import MoneyReader
-from swarm.content.cid import raw_cid
+from rendezvous.ledger.money import reader
+from rendezvous.ledger.money.gas import DAY_S
+from rendezvous.ledger.money.headroom import read_job_hold
+from rendezvous.ledger.money.ops import IntentKind, IntentState, RequireLimits
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.errors import RpcUnreachable
 from swarm.eth.amounts import parse_wei
-from swarm.formatting.durations import format_time
+from swarm.ipfs.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
-from tests.rendezvous.money.test_checked_calls import FACTS, KIND, report
-from tests.rendezvous.money.test_paid_refetches import report_page
+from swarm.system.text.durations import format_time
+from tests.rendezvous.ledger.money.test_checked_calls import FACTS, KIND, report
+from tests.rendezvous.ledger.money.test_paid_refetches import report_page
 
 ROOT = address_of("root")
 GWEI = 10**9

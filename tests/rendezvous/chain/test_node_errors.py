@@ -17,7 +17,7 @@ from harness.ledger import new_task
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
-from rendezvous.money.ops import IntentState
+from rendezvous.ledger.money.ops import IntentState
 from swarm.errors import RpcError
 from tests.rendezvous.chain.edges import transaction_states
 

@@ -18,7 +18,7 @@ from rendezvous.chain.finality import Finality
 from rendezvous.chain.outbox import Outbox
 from rendezvous.chain.replacement import Offer
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt
-from rendezvous.money.ops import (
+from rendezvous.ledger.money.ops import (
     Attempt,
     Backlog,
     Buried,
@@ -34,7 +34,7 @@ from rendezvous.money.ops import (
     Transaction,
     TxState,
 )
-from rendezvous.money.recovery.report import KEY_SHARED
+from rendezvous.ledger.money.recovery.report import KEY_SHARED
 
 GWEI = 10**9
 RULES = OutboxRules(

@@ -18,8 +18,8 @@ from harness.ledger import World
 from rendezvous.chain.reconcile import AUDIT_OVERDUE_S, ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.reader import MoneyReader
 from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.model import Settle
 from tests.rendezvous.chain.test_reconciler import ROOT, run_one, submit_one

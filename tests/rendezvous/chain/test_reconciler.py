@@ -28,10 +28,10 @@ from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import ArchiveTasks, DoneItem, ProcessPoll, Submit
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, RpcError
 from swarm.eth.json_rpc import redact_url
 from swarm.eth.vouchers import chain_task_id
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Settle
 from swarm.wire import TaskView
 

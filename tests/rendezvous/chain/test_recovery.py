@@ -17,9 +17,9 @@ from rendezvous.chain.recovery import MEMPOOL_WAIT_S, EventImporter, NonceChecke
 from rendezvous.chain.view import ChainAlertCode
 from rendezvous.cli import run
 from rendezvous.ledger.backup import back_up, restore
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.policy.recovery import MAX_GRACE_S
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
-from rendezvous.money.reader import MoneyReader
-from rendezvous.policy.recovery import MAX_GRACE_S
 from tests.rendezvous.chain.test_edges import send_foreign
 
 

@@ -19,7 +19,7 @@ from rendezvous.chain.channels import IDLE_CALLS, ChannelFollower
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.money.reader import MoneyReader
+from rendezvous.ledger.money.reader import MoneyReader
 from swarm.errors import RpcError
 from swarm.eth.calldata import release_data
 from swarm.model import Settle

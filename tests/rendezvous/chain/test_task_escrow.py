@@ -6,7 +6,7 @@ from harness.chain.pay_world import ALICE, BOB, REWARD, PayWorld, assert_reconci
 from harness.ledger import new_task
 from harness.services.hardhat import Chain
 from rendezvous.chain.escrow import TaskState
-from rendezvous.money.ops import IntentState
+from rendezvous.ledger.money.ops import IntentState
 from swarm.model import Refusal, Status
 
 

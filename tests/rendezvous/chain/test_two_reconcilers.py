@@ -17,9 +17,9 @@ from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.ops import DoneItem, ProcessPoll, Submit
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.reader import MoneyReader
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 
 ROOT = address_of("root")
 #: The failover target.

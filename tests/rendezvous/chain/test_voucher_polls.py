@@ -16,16 +16,16 @@ from eth_account import Account
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.hardhat import Chain, Hardhat
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.recovery.report import ResumePaidWork
 from rendezvous.ledger.suspension import ConfirmAccess
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.recovery.report import ResumePaidWork
-from swarm.content.cid import parse_cid
 from swarm.eth.calldata import redeem_data
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, voucher_signer
+from swarm.ipfs.cid import parse_cid
 from swarm.protocol.receipts import accepted_work, check_receipt
 from swarm.wire import Receipt
-from tests.rendezvous.api.families.test_spot_checks import RIGHT, SCRAPER, SPEC, result, scraper
 from tests.rendezvous.api.requester.test_receipts import prove
+from tests.rendezvous.apps.crawler.test_spot_checks import RIGHT, SCRAPER, SPEC, result, scraper
 from tests.rendezvous.chain.test_channels import key_of, send
 
 REWARD = 10**15

@@ -13,10 +13,10 @@ from harness.ledger import ALICE, BOB, World, new_task
 from harness.scene import command
 from harness.terminal import COLUMNS, read_screen
 from rendezvous.cli import run
+from rendezvous.ledger.money.ops import ChannelSeen, IntentKind, SeeChannels
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import ChannelSeen, IntentKind, SeeChannels
-from rendezvous.money.reader import MoneyReader
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Settle, Status
 
 REWARD = 10**15

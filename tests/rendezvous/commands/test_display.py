@@ -7,7 +7,7 @@ import pytest
 from rendezvous.commands.display import RECONNECT_S, RootDisplay
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.models.base import WorkerRef
-from swarm.process.screen import Screen
+from swarm.system.process.screen import Screen
 from swarm.wire import Hello
 
 

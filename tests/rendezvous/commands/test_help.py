@@ -15,7 +15,7 @@ from rendezvous.cli import cli, run
 from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.commands.help import COMMAND_SECTIONS, OPTION_SECTIONS
 from rendezvous.settings import RootSettings
-from swarm.process.settings import declared
+from swarm.system.process.settings import declared
 
 #: Settings listed under the final "Options" heading.
 UNSECTIONED = {"ready_file", "log_level"}

@@ -13,7 +13,7 @@ from rendezvous.dashboard.charts import RateChart, Rates, build_job_chart, build
 from rendezvous.dashboard.rendering import format_rate
 from rendezvous.ledger.models.admin_ops import FailByHand
 from rendezvous.ledger.readers.activity import Finished
-from swarm.formatting.forecast import Sample
+from swarm.system.text.forecast import Sample
 
 
 def run_steadily(since: int, until: int) -> ThroughputMeter:

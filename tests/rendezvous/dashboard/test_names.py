@@ -13,7 +13,7 @@ from harness.api import HELLO, running_api
 from rendezvous.dashboard.names import WorkerNames
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from tests.rendezvous.dashboard.test_login import log_in
 
 NAMED, SHARED, UNNAMED, PAYER = (f"0x{digit * 40}" for digit in "abcd")

@@ -6,7 +6,7 @@ import pytest
 
 from rendezvous.alerts.board import Alert
 from rendezvous.dashboard import problems
-from rendezvous.policy.pauses import Pause, Scope
+from rendezvous.ledger.policy.pauses import Pause, Scope
 
 
 @pytest.mark.parametrize(

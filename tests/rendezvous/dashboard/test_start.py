@@ -15,8 +15,8 @@ import pytest
 from harness.api import running_api
 from harness.sites import open_site, reply
 from rendezvous.dashboard.start import CrawlForm, _parse_form
-from swarm.crawler.jobs.crawls import build_submission, read_values, submission_of
-from swarm.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.crawls import build_submission, read_values, submission_of
+from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.wire import CrawlRules
 from tests.rendezvous.dashboard.test_login import log_in
 

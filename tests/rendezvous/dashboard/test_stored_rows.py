@@ -14,8 +14,8 @@ import pytest
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.dashboard.stored_rows import RowCursor, read_rows, write_rows
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.cid import raw_cid
 from tests.process_state import Baseline
 
 

@@ -19,9 +19,9 @@ from rendezvous.ledger.models.admin_ops import (
 )
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
+from rendezvous.ledger.policy.pauses import Scope
+from rendezvous.ledger.policy.retry import RetryRules
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.pauses import Scope
-from rendezvous.policy.retry import RetryRules
 from swarm.model import Refusal, RefusalCode, Status, TaskId
 
 OTHER = "other.test"

@@ -19,11 +19,11 @@ from rendezvous.ledger.backup import COUNTER_GAP
 from rendezvous.ledger.cluster.registry import register
 from rendezvous.ledger.cluster.roles import RootInfo
 from rendezvous.ledger.db.engine import open_engine
+from rendezvous.ledger.money.ops import ClaimSender
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.recovery.report import ResumePaidWork
+from rendezvous.ledger.policy.recovery import MAX_GRACE_S
 from rendezvous.ledger.suspension import ConfirmAccess
-from rendezvous.money.ops import ClaimSender
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.recovery.report import ResumePaidWork
-from rendezvous.policy.recovery import MAX_GRACE_S
 from swarm.model import Settle, Status
 
 

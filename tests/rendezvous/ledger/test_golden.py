@@ -22,10 +22,10 @@ from harness.ledger import START, World, check_consistency, new_task
 from rendezvous.ledger.models.admin_ops import FailByHand, Quarantine, RevokeLeases
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.retry import RetryRules
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.retry import RetryRules
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Refusal, RefusalCode, Status, Transition
 from swarm.wire import Requires
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from harness.ledger import ALICE, BOB, NOOP, START, World, check_consistency, new_task
+from rendezvous.ledger.policy.quarantine import MAX_BLOCKING_HOSTS
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.quarantine import MAX_BLOCKING_HOSTS
 from swarm.model import Status
 
 

@@ -12,7 +12,7 @@ from harness.ledger import ALICE, START, World, new_task
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.progress import SampleJobs
 from rendezvous.ledger.sampler import sample_progress
-from swarm.formatting.forecast import Forecast, Sample
+from swarm.system.text.forecast import Forecast, Sample
 from tests.rendezvous.ledger.cluster.test_cluster import opened, submission, until
 
 JOB = "019505f5-5c00-7000-8000-000000000000"

@@ -12,23 +12,23 @@ from msgspec.structs import replace
 
 from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 from rendezvous.api.requester.tasks import _explain
+from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.ledger.backup import back_up, restore
-from rendezvous.ledger.crawler.frontier.deduplication import key_of
 from rendezvous.ledger.models.admin_ops import Enrol, PutInvite, SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, SaveWorkerStatus, SeenWorker
+from rendezvous.ledger.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.recovery.escrow import Funding
+from rendezvous.ledger.money.recovery.events import ChainEvent, ImportEvents
+from rendezvous.ledger.money.recovery.report import ReleaseUnknown, ResumePaidWork, Rewards
+from rendezvous.ledger.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
 from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
 from rendezvous.ledger.trust import PutTrustedInvite
-from rendezvous.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.recovery.escrow import Funding
-from rendezvous.money.recovery.events import ChainEvent, ImportEvents
-from rendezvous.money.recovery.report import ReleaseUnknown, ResumePaidWork, Rewards
-from rendezvous.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire import LOGIN_LABEL, REQUESTS_LABEL, CrawlRules, Requires
 

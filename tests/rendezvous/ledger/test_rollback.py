@@ -13,15 +13,15 @@ from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.migrate import copy_sqlite
 from rendezvous.ledger.models.ops import Probe
+from rendezvous.ledger.money.ops import RESTORED, ChannelSeen, ClaimSender, SeeChannels
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.money.recovery.events import ImportEvents
+from rendezvous.ledger.money.recovery.report import KEY_SHARED
+from rendezvous.ledger.policy.recovery import MAX_GRACE_S
 from rendezvous.ledger.recovery import AdvanceRecovery, Cause
 from rendezvous.ledger.rollback import CheckMark, CheckNonce, CheckVoucher
 from rendezvous.ledger.suspension import ConfirmAccess
 from rendezvous.ledger.timeline import SEGMENT_S, Mark
-from rendezvous.money.ops import RESTORED, ChannelSeen, ClaimSender, SeeChannels
-from rendezvous.money.reader import MoneyReader
-from rendezvous.money.recovery.events import ImportEvents
-from rendezvous.money.recovery.report import KEY_SHARED
-from rendezvous.policy.recovery import MAX_GRACE_S
 
 PAYER = "0x" + "1" * 40
 

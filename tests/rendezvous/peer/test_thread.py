@@ -11,7 +11,7 @@ import pytest_asyncio
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.peer import thread as peer_thread
 from rendezvous.peer.thread import PeerThread
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.peer.config import PeerConfig
 from swarm.peer.node import Peer
 

@@ -14,11 +14,11 @@ from harness.api import ApiHarness, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.dashboard.stored_rows import write_rows
 from swarm.client import Client
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ApiError, SwarmError
+from swarm.ipfs.cid import raw_cid
 from swarm.outputs import save
-from tests.rendezvous.crawler.test_crawls import CRAWLER, PAGE, URL, crawl, fetch
+from tests.rendezvous.apps.crawler.test_crawls import CRAWLER, PAGE, URL, crawl, fetch
 
 
 async def run_job(api: ApiHarness, *bodies: bytes) -> str:

@@ -23,10 +23,10 @@ from rendezvous.settings import RootSettings
 from rendezvous.store.collect import collect, collect_from
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.when_full import COLLECT_EVERY_S, free_when_full
-from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ConfigurationError, LedgerUnavailable, StoreFull
-from swarm.storage.blocks import INDEX_FILE, BlockStore
+from swarm.ipfs.blocks import INDEX_FILE, BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, build, raw_cid
 
 
 class ReaderWithoutInputs:

@@ -17,10 +17,10 @@ from rendezvous.store import copies
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.wiring import new_trusted_invite
-from swarm.content.cid import raw_cid
 from swarm.errors import IpfsUnreachable
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Cid
-from swarm.storage.blocks import BlockStore
 
 KUBO = "12D3KooWQYhTNQdmr3ArTeUHRYzFg94BKyTkoWBDWez9kSCVe2Xo"
 

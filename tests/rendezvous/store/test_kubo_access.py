@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from harness.services.kubo import Kubo, running_kubo
-from rendezvous.policy.privacy import StoreAccess
+from rendezvous.ledger.policy.privacy import StoreAccess
 from rendezvous.store.kubo import open_kubo_store
 
 pytestmark = pytest.mark.kubo

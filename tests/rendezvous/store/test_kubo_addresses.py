@@ -10,11 +10,11 @@ import pytest
 
 from harness.services.kubo import running_kubo
 from rendezvous.store.kubo import open_kubo_store
-from swarm.content.cid import raw_cid
 from swarm.errors import ConfigurationError, IpfsUnreachable
-from swarm.storage.ipfs import IpfsUploader
-from swarm.storage.kubo_node import KuboNode
-from swarm.storage.kubo_rpc import parse_rpc_address
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.kubo import IpfsUploader
+from swarm.ipfs.kubo_node import KuboNode
+from swarm.ipfs.kubo_rpc import parse_rpc_address
 
 
 @pytest.mark.kubo

@@ -6,8 +6,8 @@ import pytest
 
 from rendezvous.store.kubo_login import read_authorization
 from swarm.errors import ConfigurationError
+from swarm.ipfs.kubo_rpc import rpc_url
 from swarm.protocol.identity import write_private
-from swarm.storage.kubo_rpc import rpc_url
 
 
 @pytest.mark.parametrize(

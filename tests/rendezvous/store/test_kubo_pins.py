@@ -18,7 +18,7 @@ from rendezvous.store.kubo import KuboStore, open_kubo_store
 from rendezvous.store.kubo_client import MAX_READ_BLOCKS, KuboClient
 from rendezvous.store.kubo_sweep import sweep_pins
 from rendezvous.store.port import RootStore
-from swarm.content.cid import LEAF_BYTES, build, raw_cid
+from swarm.ipfs.cid import LEAF_BYTES, build, raw_cid
 
 LARGE_FILE = build(bytes(LEAF_BYTES + 1))
 

@@ -11,10 +11,10 @@ import pytest
 
 from harness.api import ApiHarness, Worker, running_api
 from rendezvous.ledger.jobs.open_jobs import CloseAbandonedJobs
-from swarm.content.cid import raw_cid
+from swarm.apps.crawler.reports.status import report_status
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.crawler.reports.status import report_status
 from swarm.errors import ApiError
+from swarm.ipfs.cid import raw_cid
 from tests.rendezvous.api.requester.test_inputs import DATA, list_stored, open_job, upload
 from tests.rendezvous.store.test_cleanup import delete, wait_for
 

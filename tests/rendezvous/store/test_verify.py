@@ -12,8 +12,8 @@ from harness.ledger import ALICE, BOB, CID, NOOP, World, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, ProcessPoll
 from rendezvous.store.verify import verify_all
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.cid import raw_cid
 from swarm.model import Refusal, RefusalCode, Status
 from swarm.protocol.poll import Done
 from tests.rendezvous.api.dispatch.test_poll import granted

@@ -18,14 +18,14 @@ from pathlib import Path
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.api.profile import Profile, write_profile
+from swarm.apps.crawler.extract.parse import extract
+from swarm.apps.crawler.jobs.options import options_of
 from swarm.cli.commands import COMMANDS
 from swarm.cli.options.quoting import check_quotes
 from swarm.cli.progress import progress_shown
 from swarm.client import Client
-from swarm.crawler.extract.parse import extract
-from swarm.crawler.jobs.options import options_of
-from swarm.net.certificates import plain_hint
+from swarm.client.profile import Profile, write_profile
+from swarm.system.net.certificates import plain_hint
 from swarm.wire import NewTask
 from tests.command import Swarm
 from tests.fake_api import KEY, FakeApi

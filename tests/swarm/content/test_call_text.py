@@ -10,9 +10,9 @@ import pytest
 
 from swarm.content.call_text import MAX_CALL_CHARS, format_call, summarize_arguments
 from swarm.content.call_values import InputFile
-from swarm.content.cid import raw_cid
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.serialization.layout import ARGUMENTS_TAG, RecordWriter
+from swarm.ipfs.cid import raw_cid
 
 FILE = InputFile(raw_cid(b"x"), 1, "data.csv")
 

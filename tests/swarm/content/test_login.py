@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from swarm.apps.crawler.executors.login import check_login
 from swarm.content.manifest import ResponseHead
-from swarm.crawler.executors.login import check_login
 from swarm.executors.base import Capture, TaskFailed
 from swarm.wire import RequestOptions
 

@@ -19,8 +19,8 @@ from structlog.testing import capture_logs
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import config, connect, eventually, open_host, open_untrusted_host, seed_of, send_frame
-from swarm.content.cid import MAX_BLOCK_BYTES, build, cid_bytes, cid_from_bytes, raw_cid
 from swarm.errors import MalformedInput, UnreachableError
+from swarm.ipfs.cid import MAX_BLOCK_BYTES, build, cid_bytes, cid_from_bytes, raw_cid
 from swarm.model import Cid
 from swarm.peer.bitswap import MAX_BLOCKS_PER_MESSAGE, Bitswap
 from swarm.peer.block_server import MAX_EAGER_BLOCK_BYTES, MAX_WANTS_PER_PEER, PROTOCOLS
@@ -145,12 +145,12 @@ async def test_content_with_too_many_blocks_is_rejected_before_download(
 
     async with open_pair({}) as (root, alice):
         alice.serve_blocks(get)
-        monkeypatch.setattr("swarm.content.walk.MAX_DAG_BLOCKS", len(dag.blocks) - 1)
+        monkeypatch.setattr("swarm.ipfs.walk.MAX_DAG_BLOCKS", len(dag.blocks) - 1)
         with pytest.raises(MalformedInput, match="more than 3 blocks"):
             await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=20)
         assert requested == [dag.root]
 
-        monkeypatch.setattr("swarm.content.walk.MAX_DAG_BLOCKS", len(dag.blocks))
+        monkeypatch.setattr("swarm.ipfs.walk.MAX_DAG_BLOCKS", len(dag.blocks))
         assert len(await root.fetch(alice.id, dag.root, max_bytes=10**7, timeout_s=TEST_TIMEOUT_S)) == 3_000_000
 
 

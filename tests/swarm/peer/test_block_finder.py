@@ -13,7 +13,7 @@ from libp2p.bitswap.pb.bitswap_pb2 import Message
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import config, connect, eventually, open_untrusted_host, send_frame
-from swarm.content.cid import cid_bytes, raw_cid
+from swarm.ipfs.cid import cid_bytes, raw_cid
 from swarm.model import Cid
 from swarm.peer import block_finder
 from swarm.peer.bitswap import Bitswap

@@ -23,7 +23,7 @@ from structlog.testing import capture_logs
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import TAG, TOPIC, announcement, config, connect, eventually, open_host, seed_of
 from harness.services.kubo import Kubo, running_kubo
-from swarm.content.cid import Codec, build, format_cid, raw_cid
+from swarm.ipfs.cid import Codec, build, format_cid, raw_cid
 from swarm.model import Cid
 from swarm.peer.node import Peer, open_peer
 from tests.swarm.peer.test_bitswap import serving

@@ -11,13 +11,13 @@ import trio
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import config, eventually
-from swarm.content.cid import build, parse_cid, raw_cid
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import build, parse_cid, raw_cid
 from swarm.model import Cid
 from swarm.peer import provided
 from swarm.peer.discovery import key_of_digest
 from swarm.peer.node import Peer, open_peer
 from swarm.peer.provided import BUSY_CIDS, MAX_BUSY_INTERVALS, REFRESH_INTERVAL_S, Provided
-from swarm.storage.blocks import BlockStore
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import PeerHandle
 from tests.swarm.peer.test_bitswap import serving

@@ -18,8 +18,8 @@ from eth_utils.crypto import keccak
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarm.content.cid import parse_cid, raw_cid
 from swarm.errors import MalformedInput
+from swarm.ipfs.cid import parse_cid, raw_cid
 from swarm.protocol.receipts import (
     accept_by_chain_key,
     accept_by_swarm_key,

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
 from swarm.errors import DirectoryLocked
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import lock_directory, open_identity
-from swarm.storage.blocks import BlockStore
 from swarm.worker.caches import delete_caches
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.records import JournalRecord, State

@@ -5,8 +5,8 @@ import random
 
 import trio
 
-from swarm.content.cid import LEAF_BYTES
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.wire.jobs import DeletedJobs
 from swarm.worker.copies import JobCopies
 from swarm.worker.inputs.service import open_cache

@@ -8,18 +8,18 @@ import pytest
 import trio
 
 from harness.package_index import Index, list_files, write_files
+from swarm.apps.functions.presence import Presence
+from swarm.apps.functions.watch import Limits, Watch
+from swarm.apps.functions.worker.commands import Commands
+from swarm.apps.functions.worker.copies import CopyLimit, compute_max_copy_bytes
+from swarm.apps.functions.worker.environments import Environments, Plan
+from swarm.apps.functions.worker.pythons import BASE_PYTHON
+from swarm.apps.functions.worker.reuse import link_packages
+from swarm.apps.functions.worker.sandbox import Sandbox
 from swarm.content.environment import OWN_PYTHON
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskDeferred, TaskFailed
-from swarm.functions.presence import Presence
-from swarm.functions.watch import Limits, Watch
-from swarm.storage.blocks import BlockStore
-from swarm.worker.code.commands import Commands
-from swarm.worker.code.copies import CopyLimit, compute_max_copy_bytes
-from swarm.worker.code.environments import Environments, Plan
-from swarm.worker.code.pythons import BASE_PYTHON
-from swarm.worker.code.reuse import link_packages
-from swarm.worker.code.sandbox import Sandbox
+from swarm.ipfs.blocks import BlockStore
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
 

@@ -11,10 +11,10 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
-from swarm.api.credentials import Membership, save_membership
 from swarm.errors import ConfigurationError, StoreFull
+from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.identity import open_identity
-from swarm.storage.blocks import BlockStore
+from swarm.worker.api.credentials import Membership, save_membership
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.storage import Storage

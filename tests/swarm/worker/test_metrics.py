@@ -8,8 +8,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families as families
 
 from swarm.errors import ConfigurationError
-from swarm.net.bind import Bind
 from swarm.protocol.poll import Stats
+from swarm.system.net.bind import Bind
 from swarm.worker.metrics import METRICS, GossipStats, serve_metrics
 
 

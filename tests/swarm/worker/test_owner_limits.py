@@ -15,12 +15,12 @@ from trio.testing import MockClock
 
 from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.sites import open_site, redirect, reply
+from swarm.content.capture import TaskDeclined
 from swarm.errors import ConfigurationError
-from swarm.formatting.hours import parse_window
-from swarm.net.byte_counts import ByteCounter
-from swarm.net.counted_sockets import count_bytes
-from swarm.process.settings import load
-from swarm.web.capture import TaskDeclined
+from swarm.system.net.byte_counts import ByteCounter
+from swarm.system.net.counted_sockets import count_bytes
+from swarm.system.process.settings import load
+from swarm.system.text.hours import parse_window
 from swarm.wire import RequestOptions
 from swarm.wire.workers import Stall, TaskFilter
 from swarm.worker.execute import execute
@@ -28,7 +28,7 @@ from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic, find_oversized, take_within_cap
-from tests.swarm.web.test_fetcher import open_test_fetcher
+from tests.swarm.apps.crawler.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import Harness
 from tests.swarm.worker.test_work import running_worker
 

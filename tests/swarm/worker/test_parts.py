@@ -15,14 +15,15 @@ import trio
 from structlog.testing import capture_logs
 from trio.testing import MockClock
 
-from swarm.content.cid import LEAF_BYTES, build
+from swarm.apps.crawler.worker.selfcheck import FIRST_WAIT_S, MAX_WAIT_S, SelfCheck, host_group
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ConfigurationError, StoreFull
 from swarm.executors.base import Execution, TaskFailed, Tools
-from swarm.process.platform import boottime
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, build
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import Failed, Grant
-from swarm.storage.blocks import BlockStore
+from swarm.system.process.platform import boottime
 from swarm.wire import Hello, PeerSettings, Settings, SwarmSettings, TaskBody, decode, encode
 from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor
@@ -35,7 +36,6 @@ from swarm.worker.outbox.ipfs_address import ipfs_address, url_to_multiaddr
 from swarm.worker.outbox.storage import ContentLostError, Storage
 from swarm.worker.p2p import listen_by_default, peer_config
 from swarm.worker.results import Deferred, Executed, Failure
-from swarm.worker.selfcheck import FIRST_WAIT_S, MAX_WAIT_S, SelfCheck, host_group
 from swarm.worker.settings import WorkerSettings
 
 TASK = "0192a000-0000-7000-8000-000000000001"

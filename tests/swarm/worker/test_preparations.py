@@ -2,7 +2,7 @@
 
 import trio
 
-from swarm.functions.children import MAX_IDLE_S
+from swarm.apps.functions.children import MAX_IDLE_S
 from swarm.protocol.poll import PollRequest, PollResponse, Released
 from swarm.wire.preparations import FILES, PACKAGES, PreparationView, summarize_preparations
 from swarm.worker.preparations import GRACE_S, MIN_AGE_S, PreparationReporter, Preparations, Progress

@@ -11,7 +11,7 @@ import trio.testing
 from structlog.testing import capture_logs
 
 from harness.free_port import free_port
-from swarm.net.causes import Cause
+from swarm.system.net.causes import Cause
 from swarm.wire import PeerSettings
 from swarm.wire.network import WEBSOCKET
 from swarm.worker.root_peer import CHECK_INTERVAL_S, WARN_AFTER_S, RootPeerWatch

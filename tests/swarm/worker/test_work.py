@@ -24,22 +24,23 @@ from harness.free_port import free_port
 from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.patience import TEST_TIMEOUT_S
 from swarm import __version__
-from swarm.api.client import ApiClient
-from swarm.content.bundle import read_bundle
-from swarm.content.frames import decompress
+from swarm.apps.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.worker.network_check import NetworkCheck
+from swarm.apps.crawler.worker.site_check import CHECK_EVERY
 from swarm.content.manifest import UrlOutcome
-from swarm.crawler.parsing.parser import open_parser
 from swarm.errors import ApiError, IpfsUnreachable
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.registry import load_executors
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.bundle import read_bundle
+from swarm.ipfs.frames import decompress
 from swarm.model import RefusalCode, Status
-from swarm.net.bind import Bind
-from swarm.process.platform import boottime
 from swarm.protocol.identity import Identity
-from swarm.storage.blocks import BlockStore
+from swarm.system.net.bind import Bind
+from swarm.system.process.platform import boottime
 from swarm.wire import ErrorBody, TaskBody
+from swarm.worker.api.client import ApiClient
 from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S
-from swarm.worker.network_check import NetworkCheck
 from swarm.worker.outbox.block_sender import SendBundle
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
@@ -47,7 +48,6 @@ from swarm.worker.outbox.upload import BATCH_BYTES, MAX_CONCURRENT_UPLOADS
 from swarm.worker.resources import Resources
 from swarm.worker.run import work
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
-from swarm.worker.site_check import CHECK_EVERY
 from tests.swarm.worker.test_full_disk import full_disk
 
 ALICE = Identity(

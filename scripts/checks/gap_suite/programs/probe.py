@@ -16,12 +16,12 @@ class Probe:
     def __init__(self, patience_s: float) -> None:
         self._patience_s = patience_s
         self._counts = None
-        if loading := sys.modules.get("swarm.dropin.loading"):
-            self._counts = loading.load("swarm.dropin.counts")
-            sampler = loading.load("swarm.dropin.sending.sampler").Sampler
+        if loading := sys.modules.get("swarm.apps.programs.loading"):
+            self._counts = loading.load("swarm.apps.programs.counts")
+            sampler = loading.load("swarm.apps.programs.sending.sampler").Sampler
             assert hasattr(sampler, "is_pending")
             sampler.is_pending = lambda *_: False
-            self._wrap_lane(loading.load("swarm.dropin.lanes.helpers").HelperLane)
+            self._wrap_lane(loading.load("swarm.apps.programs.lanes.helpers").HelperLane)
 
     def begin(self) -> None:
         self._deadline = time.monotonic() + self._patience_s

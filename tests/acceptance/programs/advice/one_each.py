@@ -7,8 +7,8 @@ import os
 import select
 import socket
 
-from swarm.dropin.demand import DEMAND
-from swarm.dropin.hosts.client import HUBS
+from swarm.apps.programs.demand import DEMAND
+from swarm.apps.programs.hosts.client import HUBS
 
 MACHINE = socket.gethostname()
 

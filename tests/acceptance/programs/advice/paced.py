@@ -13,7 +13,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from swarm.dropin.counts import POOLS
+from swarm.apps.programs.counts import POOLS
 
 HERE = Path(__file__).resolve().parent
 MACHINE = socket.gethostname()

@@ -17,8 +17,8 @@ import swarm
 from harness.preloaded import run
 from harness.scene import Scene, until
 from swarm.client import Client
+from swarm.client.local import LocalSettings, open_local
 from swarm.errors import SwarmError
-from swarm.local import LocalSettings, open_local
 
 directory, megabytes, kind, *ways = sys.argv[1:]
 size_bytes = int(megabytes) * 1024**2

@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from harness.api import ApiHarness, Worker, running_api
-from rendezvous.policy.spot_checks import REFETCH_UNTIL
-from rendezvous.store.call_results import MAX_PARSED_BYTES, digest_record
+from rendezvous.apps.functions.call_results import MAX_PARSED_BYTES, digest_record
+from rendezvous.ledger.policy.spot_checks import REFETCH_UNTIL
 from swarm import __version__
-from swarm.content import cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Codec, Encoding
+from swarm.ipfs import cid
 from swarm.wire import Hello, NewTask
 
 KIND = "fn.words.count_words"

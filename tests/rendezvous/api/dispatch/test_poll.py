@@ -13,8 +13,8 @@ from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet import registry as fleet_module
 from rendezvous.wiring import save_workers
-from swarm.content.cid import build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.cid import build, raw_cid
 from swarm.model import Refusal
 from swarm.wire import RobotsAnswer
 

@@ -19,10 +19,10 @@ from rendezvous.api.dispatch import sessions as session_module
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.fleet.worker import Worker as FleetWorker
 from rendezvous.ledger.models.admin_ops import Revoke
-from swarm.content.bundle import encode_bundles
-from swarm.content.cid import raw_cid
-from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.bundle import encode_bundles
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.frames import CompressedBlock, compress
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import encode
 

@@ -3,13 +3,13 @@
 import pytest
 
 from harness.api import running_api
-from rendezvous.policy.leases import FIRST_LEASE_S, MIN_LEASE_S
+from rendezvous.ledger.policy.leases import FIRST_LEASE_S, MIN_LEASE_S
 from rendezvous.store.cleanup import CLOCK_MARGIN_S
 from rendezvous.store.received import MAX_INLINE_RECORD_BYTES
-from swarm.content.bundle import encode_bundles
-from swarm.content.cid import raw_cid
-from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.bundle import encode_bundles
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.frames import CompressedBlock, compress
 from tests.rendezvous.api.dispatch.test_call_checks import HELLO, KIND, ONE, submit
 from tests.rendezvous.api.dispatch.test_session import open_session
 from tests.rendezvous.store.test_cleanup import delete, wait_for

@@ -11,13 +11,13 @@ import pytest
 
 from harness.api import running_api
 from harness.services.kubo import Kubo, running_kubo
-from swarm.api.session import RESPONSE_TIMEOUT_S
-from swarm.content.bundle import encode_bundle
-from swarm.content.cid import raw_cid
-from swarm.content.frames import CompressedBlock, compress
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.bundle import encode_bundle
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.frames import CompressedBlock, compress
+from swarm.worker.api.session import RESPONSE_TIMEOUT_S
 from tests.rendezvous.api.dispatch.test_session import SessionClient, open_session
-from tests.rendezvous.crawler.quality.test_baselines import CURRENT, build_hello, complete, submit
+from tests.rendezvous.apps.crawler.quality.test_baselines import CURRENT, build_hello, complete, submit
 
 pytestmark = pytest.mark.kubo
 

@@ -17,8 +17,8 @@ from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.worker import ipfs_rpc
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
+from swarm.ipfs.cid import raw_cid
 from swarm.wire import MAX_INT
 
 #: Larger than both socket buffers.

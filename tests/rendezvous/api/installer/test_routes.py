@@ -14,9 +14,9 @@ from harness.api import running_api
 from rendezvous.cli import run
 from rendezvous.directory import open_directory
 from swarm import __version__
-from swarm.api.credentials import Membership, save_membership, save_settings
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
 from swarm.wire import Settings, decode, encode
+from swarm.worker.api.credentials import Membership, save_membership, save_settings
 from swarm.worker.upgrade_notice import describe_later_root
 
 pytestmark = pytest.mark.slow

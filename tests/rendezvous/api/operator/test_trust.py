@@ -11,8 +11,8 @@ import pytest
 
 from harness.api import HELLO, ApiHarness, Reply, Worker, running_api
 from rendezvous.api.operator.trust import update_trust_alerts
+from rendezvous.ledger.policy.privacy import TRUST_HINT
 from rendezvous.ledger.trust import RevokeTrust, format_invite_id
-from rendezvous.policy.privacy import TRUST_HINT
 from rendezvous.wiring import new_trusted_invite
 
 PROXY = "http://user:secret@127.0.0.1:1"

@@ -17,9 +17,9 @@ from harness.api import HELLO, ApiHarness, Caller, running_api
 from rendezvous.api.requester.schedules import start_run
 from rendezvous.api.routes import ROUTES
 from rendezvous.ledger.models.admin_ops import SetAllowance
-from swarm.content.cid import raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.outlinks import Outlinks
+from swarm.ipfs.cid import raw_cid
 from swarm.wire import encode
 from swarm.wire.payments import EthereumSettings
 

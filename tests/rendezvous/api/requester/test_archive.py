@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from harness.api import Caller, running_api
-from swarm.api.http import decode_data
+from swarm.client.http import decode_data
 from swarm.protocol.archives import NO_TASKS, ArchivedTask, ArchivePage, JobSummary, extend_digest, is_forged
 from swarm.protocol.signing import verify
 from swarm.wire import decode

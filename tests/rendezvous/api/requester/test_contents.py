@@ -13,10 +13,10 @@ import pytest
 from harness.api import HELLO, ApiHarness, Reply, Worker, running_api
 from rendezvous.api.requester import content
 from swarm.client import Client
-from swarm.content.car import CarReader
-from swarm.content.cid import raw_cid
-from swarm.content.frames import compress
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_manifest
+from swarm.ipfs.car import CarReader
+from swarm.ipfs.cid import raw_cid
+from swarm.ipfs.frames import compress
 from swarm.wire import REQUESTS_LABEL, ResultView, encode
 from swarm.wire.jobs import Completions, JobView
 from tests.rendezvous.api.dispatch.test_poll import granted

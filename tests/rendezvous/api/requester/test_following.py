@@ -19,10 +19,10 @@ from rendezvous.api.dispatch.event_buffer import MAX_READERS_PER_KEY
 from rendezvous.api.http.auth import digest_of
 from rendezvous.ledger.db.counters import COUNTER_GAP
 from rendezvous.ledger.models.ops import ArchiveTasks
-from swarm.api.following import MAX_SKIPS
 from swarm.client import Client
+from swarm.client.following import MAX_SKIPS
+from swarm.client.jobs.runner import open_run
 from swarm.errors import ClosedError
-from swarm.jobs.runner import open_run
 from swarm.wire import NewTask, Submission
 
 RELEASES = ("current", "without_status", "without_completions")

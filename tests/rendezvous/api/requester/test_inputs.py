@@ -28,15 +28,15 @@ from rendezvous.store.private_blocks import TransientBlocks, open_private_blocks
 from swarm.client import Client
 from swarm.content.call_values import InputFile
 from swarm.content.calls import ArgumentPart, Call, link_parts
-from swarm.content.car import encode_car
-from swarm.content.cid import LEAF_BYTES, build, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import ApiError, ConfigurationError, UnsupportedValue
 from swarm.executors.base import Execution, Tools
-from swarm.process.retention import KEPT_S, measure_tree
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.car import encode_car
+from swarm.ipfs.cid import LEAF_BYTES, build, raw_cid
 from swarm.protocol.inputs import MAX_INPUT_BYTES, Permit, is_valid_permit
 from swarm.protocol.signing import peer_id_from_seed
-from swarm.storage.blocks import BlockStore
+from swarm.system.process.retention import KEPT_S, measure_tree
 from swarm.wire import Hello, NewTask, TaskBody
 from swarm.worker.inputs.blocks import list_leaves
 from tests.rendezvous.test_tasks_without_urls import run_with_worker
@@ -241,7 +241,7 @@ async def test_small_input_takes_one_request(tmp_path: Path, size_bytes: int) ->
 
 @pytest.mark.slow
 async def test_input_that_does_not_fit_takes_no_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("swarm.api.inputs.MAX_CONTENTS_PER_CALL", 2)
+    monkeypatch.setattr("swarm.client.inputs.MAX_CONTENTS_PER_CALL", 2)
     async with running_api(tmp_path, max_disk=6 * LEAF_BYTES) as api:
         job = await open_job(api.operator)
         with pytest.raises(ApiError, match="no room for this input") as caught:

@@ -16,9 +16,9 @@ import pytest
 import pytest_asyncio
 
 from harness.api import ApiHarness, Caller
+from rendezvous.apps.functions.ledger.code_senders import AllowCode
 from rendezvous.commands.operate import _download_export, open_api
 from rendezvous.commands.queue_files import ExportSummary
-from rendezvous.ledger.code_senders import AllowCode
 from rendezvous.ledger.jobs.deletion import FinishDeletion, PurgeJob
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.ops import ArchiveTasks
@@ -28,9 +28,9 @@ from rendezvous.store.private_blocks import TransientBlocks
 from swarm.cli.output import broken_text
 from swarm.client import Client
 from swarm.content.calls import CODE_KIND
-from swarm.content.cid import LEAF_BYTES, raw_cid
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import IpfsUnreachable, MalformedInput, StoreFull, SwarmError
+from swarm.ipfs.cid import LEAF_BYTES, raw_cid
 from swarm.queue.messages import parse_lines, parse_message
 from swarm.wire import MAX_TASKS_PER_SUBMISSION, JobView, NewTask
 from swarm.wire.base import CONTINUES_HEADER, ENDS_HEADER

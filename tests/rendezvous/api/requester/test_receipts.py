@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from harness.api import ApiHarness, Worker, running_api
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.receipts import accepted_work, check_receipt, sign_completion
 from swarm.wire import Completion, Receipt
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from rendezvous.dashboard.start import CrawlForm
-from swarm.crawler.jobs.crawls import build_new_crawl
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.jobs.validation import InvalidOption
+from swarm.apps.crawler.jobs.crawls import build_new_crawl
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.client.jobs.validation import InvalidOption
 from tests.rendezvous.api.requester.test_allowance_routes import paid_api
 
 SITE = "https://site.test/"

@@ -25,17 +25,17 @@ from rendezvous.api.worker import ipfs_rpc
 from rendezvous.api.worker.ipfs_rpc import MAX_ADD_BYTES, add_ipfs_routes
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.port import RootStore
-from swarm.content.car import CAR_TYPE, encode_car
-from swarm.content.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
 from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
-from swarm.storage.blocks import BlockStore
-from swarm.storage.ipfs import IpfsUploader
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.car import CAR_TYPE, encode_car
+from swarm.ipfs.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
+from swarm.ipfs.kubo import IpfsUploader
 from tests.packs import corrupt_block
 
 T = TypeVar("T")
 KEY = "swk_alice"
 
-#: Unpatched ipfshttpclient emits this warning. ``swarm.storage.ipfs`` avoids it.
+#: Unpatched ipfshttpclient emits this warning. ``swarm.ipfs.kubo`` avoids it.
 ignore_strict_warning = pytest.mark.filterwarnings("ignore:The 'strict' parameter:FutureWarning")
 
 

@@ -42,8 +42,8 @@ from rendezvous.ledger.models.ops import (
     SubmitResult,
     Sweep,
 )
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.pauses import Scope
 from swarm.model import Refusal, RefusalCode
 
 WORKERS: Final = (ALICE, BOB, CAROL)

@@ -14,14 +14,14 @@ import pytest
 
 from harness.ledger import ALICE, CID, World, new_task
 from harness.query_plans import count_rows_read
+from rendezvous.apps.crawler.ledger.cookies import SaveCookies
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.ops import ArchiveTasks, DoneItem, FailedItem, Follow
-from rendezvous.ledger.tasks.cookies import SaveCookies
-from rendezvous.money import journal
+from rendezvous.ledger.money import journal
 from swarm.content.outlinks import Fingerprint
 from swarm.wire.fetching import Cookie
 from swarm.wire.tasks import NO_HOST
-from tests.rendezvous.ledger.crawler.test_crawl import CRAWLER, SITE, Crawl
+from tests.rendezvous.apps.crawler.ledger.test_crawl import CRAWLER, SITE, Crawl
 
 #: The tables with a row for each page, link or site.
 GROWING = {

@@ -35,11 +35,11 @@ from rendezvous.ledger.db.postgres import CHANNEL
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Probe
+from rendezvous.ledger.money.ops import ChannelSeen, SeeChannels
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.ops import ChannelSeen, SeeChannels
-from swarm.doctor.account import check_account
-from swarm.doctor.finding import Verdict
+from swarm.cli.doctor.account import check_account
+from swarm.cli.doctor.finding import Verdict
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Settle, Status
 from swarm.wire import EthereumSettings

@@ -12,12 +12,12 @@ from harness.ledger import ALICE, FAST, World, check_consistency, new_task
 from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.jobs.deletion import BATCH_SIZE, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.ops import Cancel, Submit
+from rendezvous.ledger.money.ops import ChannelSeen, SeeChannels
+from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.progress import SampleJobs
-from rendezvous.money.ops import ChannelSeen, SeeChannels
-from rendezvous.money.reader import MoneyReader
 from swarm.model import Refusal, RefusalCode, Settle, Status
 from swarm.wire import CrawlRules
-from tests.rendezvous.ledger.crawler.test_crawl import SITE, Crawl
+from tests.rendezvous.apps.crawler.ledger.test_crawl import SITE, Crawl
 from tests.rendezvous.ledger.tasks.test_archive import DAY_S, JOB, archive, completed_task
 
 PAYER = "0x" + "1" * 40

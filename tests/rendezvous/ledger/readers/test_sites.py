@@ -11,8 +11,8 @@ from harness.services.postgres import Postgres
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import FailByHand, Pause
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.readers.hosts import DeadLetters
-from rendezvous.policy.pauses import Scope
 from swarm.errors import MalformedInput
 from swarm.model import TaskId
 

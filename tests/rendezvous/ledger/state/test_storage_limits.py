@@ -13,7 +13,7 @@ from rendezvous.ledger.jobs.inputs import AddInputBlocks, InputBlock
 from rendezvous.ledger.models.ops import DoneItem, Follow, Submit, SubmitResult
 from rendezvous.ledger.models.rows import encode_body
 from rendezvous.ledger.state.storage_limits import SetStorageLimit, StorageLimit, measure_task
-from swarm.content.cid import LEAF_BYTES, build, raw_cid
+from swarm.ipfs.cid import LEAF_BYTES, build, raw_cid
 from swarm.model import RefusalCode, Status
 from tests.rendezvous.ledger.jobs.test_deletion import delete
 

@@ -29,8 +29,8 @@ from rendezvous.ledger.db.tables import contexts, egress
 from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, FailedItem, ProcessPoll
-from rendezvous.policy.affinity import MATURE_AFTER, MATURING_INTERVAL_S, SESSION_IDLE_S, ProfileState
-from rendezvous.policy.hours import parse_hours
+from rendezvous.ledger.policy.affinity import MATURE_AFTER, MATURING_INTERVAL_S, SESSION_IDLE_S, ProfileState
+from rendezvous.ledger.policy.hours import parse_hours
 from swarm.model import Refusal, RefusalCode, Status, TaskId
 from swarm.wire import Requires
 

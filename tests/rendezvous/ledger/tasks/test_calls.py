@@ -7,10 +7,10 @@ import pytest
 
 from harness.ledger import ALICE, BOB, World, check_consistency, new_task
 from rendezvous.ledger.models.ops import Rearm
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.leases import MAX_CALL_LEASE_S, call_lease_s
-from rendezvous.policy.order import AGEING_S
-from rendezvous.policy.retry import longest_call_hold_s
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.leases import MAX_CALL_LEASE_S, call_lease_s
+from rendezvous.ledger.policy.order import AGEING_S
+from rendezvous.ledger.policy.retry import longest_call_hold_s
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.tasks import MAX_CALL_RUN_S, NO_HOST
 

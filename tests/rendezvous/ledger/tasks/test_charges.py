@@ -10,14 +10,14 @@ from harness.ledger import ALICE, BOB, CID, FAST, NOOP, START, World, new_task
 from rendezvous.api.dispatch.poll import grant_of
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.rate_limit import MAX_DEBT_S
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.rate_limit import MAX_DEBT_S
+from swarm.apps.crawler.worker.limiter import RequestLimiter
 from swarm.protocol.poll import Done, Outcome, PollResponse, Stats
 from swarm.wire import Hello, Requires
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.effects import Start, Stop
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.wake import Wake

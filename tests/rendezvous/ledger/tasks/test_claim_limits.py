@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from harness.ledger import ALICE, BOB, World, check_consistency, new_task
-from rendezvous.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from swarm.model import RefusalCode
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire import Requires

@@ -3,14 +3,14 @@
 import pytest
 
 from harness.ledger import ALICE, BOB, CAROL, CID, DAVE, World, check_consistency, new_task
-from rendezvous.ledger.code_senders import AllowCode
+from rendezvous.apps.functions.ledger.code_senders import AllowCode
 from rendezvous.ledger.models.admin_ops import LiftQuarantine, Quarantine
 from rendezvous.ledger.models.ops import Rearm, Replay
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S
+from rendezvous.ledger.policy.leases import REARM_S
+from rendezvous.ledger.policy.quarantine import QUARANTINE_S
 from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S
-from rendezvous.policy.leases import REARM_S
-from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST

@@ -14,10 +14,10 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import Quarantine
 from rendezvous.ledger.models.ops import HoldHost, ProcessPoll, SetHostPace
+from rendezvous.ledger.policy.eligibility import decide
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state import hosts, transaction
 from rendezvous.ledger.tasks import claimants, host_queues, scheduler, slow_hosts
-from rendezvous.policy.eligibility import decide
 from swarm.model import RefusalCode, Status
 from swarm.wire import Requires
 

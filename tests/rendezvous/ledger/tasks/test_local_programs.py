@@ -12,8 +12,8 @@ import uuid_utils
 from harness.ledger import ALICE, BOB, FAST, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SetHostPace
-from rendezvous.policy.programs import LocalProgram, LocalPrograms
-from rendezvous.policy.rate_limit import HOST_BURST
+from rendezvous.ledger.policy.programs import LocalProgram, LocalPrograms
+from rendezvous.ledger.policy.rate_limit import HOST_BURST
 
 TASKS = 20
 

@@ -12,8 +12,8 @@ import pytest
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, SetHostPace
+from rendezvous.ledger.policy.order import AGEING_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.order import AGEING_S
 from swarm.model import Refusal, RefusalCode, Status, TaskId
 
 

@@ -25,8 +25,8 @@ from harness.ledger import (
 from rendezvous.ledger.models.admin_ops import Quarantine, SetAntiAffinity
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem, HoldHost, LeaseRef, ProcessPoll, SetHostPace
+from rendezvous.ledger.policy.quarantine import QUARANTINE_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.quarantine import QUARANTINE_S
 from swarm.model import Refusal, RefusalCode, Status, TaskId
 from swarm.wire.workers import TaskFilter
 

@@ -5,9 +5,9 @@ import pytest
 from harness.ledger import ALICE, BOB, CID, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, Rearm
+from rendezvous.ledger.policy.leases import MAX_CALL_LEASE_S
+from rendezvous.ledger.policy.retry import FORGIVEN_LOSSES, longest_call_hold_s
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.leases import MAX_CALL_LEASE_S
-from rendezvous.policy.retry import FORGIVEN_LOSSES, longest_call_hold_s
 from swarm.content.manifest import ContentRef
 from swarm.model import RefusalCode, Status
 from swarm.wire import Requires

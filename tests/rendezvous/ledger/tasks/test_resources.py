@@ -8,7 +8,7 @@ import pytest
 
 from harness.ledger import ALICE, BOB, CID, World, check_consistency, new_task
 from rendezvous.ledger.core_limits import SetCoreLimit
-from rendezvous.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import WorkerFacts
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
 from swarm.wire.workers import NO_RESOURCES, Resources

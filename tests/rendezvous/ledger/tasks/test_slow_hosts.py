@@ -15,10 +15,10 @@ from rendezvous.ledger.db.writer import open_writer
 from rendezvous.ledger.models.admin_ops import Pause, Resume
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import FailedItem, LeaseRef, SetHostPace
+from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.pauses import Scope
+from rendezvous.ledger.policy.slow_hosts import SLOW_FOR_S, SLOW_S
 from rendezvous.ledger.tasks import slow_hosts
-from rendezvous.policy.eligibility import WorkerFacts
-from rendezvous.policy.pauses import Scope
-from rendezvous.policy.slow_hosts import SLOW_FOR_S, SLOW_S
 from swarm.model import Refusal, RefusalCode, TaskId
 
 EIGHT_SLOTS = facts(slots=8)

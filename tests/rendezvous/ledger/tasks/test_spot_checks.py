@@ -9,10 +9,10 @@ import pytest
 from harness.ledger import ALICE, BOB, CAROL, NOOP, World, check_consistency, new_task
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, ProcessPoll
+from rendezvous.ledger.money.reader import MoneyReader
+from rendezvous.ledger.policy.leases import FIRST_LEASE_S
+from rendezvous.ledger.policy.spot_checks import BAN_S, WINDOW_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.money.reader import MoneyReader
-from rendezvous.policy.leases import FIRST_LEASE_S
-from rendezvous.policy.spot_checks import BAN_S, WINDOW_S
 from swarm.model import Refusal, RefusalCode, Settle, Status
 
 PAYER = "0x" + "9" * 40

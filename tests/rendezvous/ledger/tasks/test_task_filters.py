@@ -9,8 +9,8 @@ import pytest
 
 from harness.ledger import ALICE, BOB, World, check_consistency, facts, new_task
 from rendezvous.ledger.models.ops import PollResult
+from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.tasks import scheduler
-from rendezvous.policy.retry import PASSED_OVER_S
 from swarm.model import Status
 from swarm.wire.workers import TaskFilter
 

@@ -50,9 +50,9 @@ from rendezvous.ledger.models.ops import (
     Submit,
     Sweep,
 )
+from rendezvous.ledger.policy.leases import MIN_LEASE_S
+from rendezvous.ledger.policy.pauses import Scope
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.policy.leases import MIN_LEASE_S
-from rendezvous.policy.pauses import Scope
 from swarm.model import TERMINAL, TRANSITIONS, Actor, Reason, Refusal, RefusalCode, Status, Transition, is_retryable
 
 WORKERS: Final = (ALICE, BOB, CAROL)
@@ -461,7 +461,7 @@ class LedgerMachine(RuleBasedStateMachine):
 
 
 def run_machine(new_ledger: Callable[[], str], monkeypatch: pytest.MonkeyPatch, *, examples: int) -> None:
-    monkeypatch.setattr("rendezvous.policy.leases.MIN_SAMPLES", 10**9)  # fixes every lease at LEASE_S
+    monkeypatch.setattr("rendezvous.ledger.policy.leases.MIN_SAMPLES", 10**9)  # fixes every lease at LEASE_S
     machine = type("Machine", (LedgerMachine,), {"new_ledger": staticmethod(new_ledger)})
     case = machine.TestCase  # type: ignore[attr-defined]
     case.settings = settings(

@@ -8,8 +8,8 @@ import attrs
 import pytest
 
 from harness.ledger import ALICE, BOB, FAST, World, check_consistency, facts, new_task
+from rendezvous.ledger.policy.retry import FORGIVEN_LOSSES
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
-from rendezvous.policy.retry import FORGIVEN_LOSSES
 from swarm.protocol.poll import ClaimLimits
 from swarm.wire.workers import TaskFilter
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.files import JobFile, write_job_file
+from swarm.apps.crawler.jobs.options import options_of
+from swarm.apps.crawler.jobs.toml import MAX_BYTES, MAX_ENTRIES
+from swarm.apps.crawler.outputs.target import TABLE
 from swarm.cli.crawling.job_arguments import read_job_file
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.files import JobFile, write_job_file
-from swarm.crawler.jobs.options import options_of
-from swarm.crawler.jobs.toml import MAX_BYTES, MAX_ENTRIES
-from swarm.crawler.outputs.target import TABLE
+from swarm.client.jobs.option_types import Kind, Part
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.jobs.option_types import Kind, Part
 from swarm.wire import CrawlRules
 
 URLS = 'urls = ["https://shop.example/"]\n'

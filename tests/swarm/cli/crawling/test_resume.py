@@ -15,14 +15,14 @@ import httpx
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
+from swarm.apps.crawler.jobs.crawls import build_submission
+from swarm.apps.crawler.jobs.definition import JobDefinition
+from swarm.apps.crawler.jobs.resume import ResumeFile
+from swarm.apps.crawler.outputs.target import read_target
 from swarm.cli.jobs.watch import watch_job
 from swarm.client import Client
-from swarm.crawler.jobs.crawls import build_submission
-from swarm.crawler.jobs.definition import JobDefinition
-from swarm.crawler.jobs.resume import ResumeFile
-from swarm.crawler.outputs.target import read_target
+from swarm.client.jobs.runner import open_run
 from swarm.errors import ApiError, SwarmError, UnreachableError
-from swarm.jobs.runner import open_run
 from swarm.wire import NewTask
 from tests.command import CommandResult, Swarm
 from tests.fake_api import KEY, FakeApi

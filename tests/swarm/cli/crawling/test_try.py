@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from harness.sites import Site, open_site, reply
+from swarm.apps.crawler.extract.hints import MAX_CANDIDATES, near_selectors, needs_javascript
 from swarm.cli.base import run
 from swarm.cli.commands import cli
-from swarm.crawler.extract.hints import MAX_CANDIDATES, near_selectors, needs_javascript
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 JSON = {"Content-Type": "application/json"}

@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from swarm.apps.crawler.web.cookies import Cookies
+from swarm.apps.crawler.web.own_request import RequestBuilder
 from swarm.cli.options.requests import RequestArguments
 from swarm.errors import ConfigurationError
-from swarm.web.cookies import Cookies
-from swarm.web.own_request import RequestBuilder
 
 URL = "https://shop.example/"
 

@@ -20,19 +20,19 @@ import orjson
 import pytest
 
 from harness.services.kubo import Kubo, running_kubo
-from swarm.api.content import measure_result
-from swarm.content.car import encode_car, read_car
-from swarm.content.cid import MAX_BLOCK_BYTES, build, raw_cid
-from swarm.content.directory import Entry, encode_directory, parse_directory
+from swarm.apps.crawler.extract.parse import MAX_RECORDS
+from swarm.apps.crawler.outputs.car.reader import Archive
+from swarm.apps.crawler.outputs.car.transport import connect_archive
+from swarm.client.content import measure_result
 from swarm.content.manifest import ContentRef, Manifest, ResponseHead, UrlOutcome, encode_manifest
-from swarm.crawler.extract.parse import MAX_RECORDS
-from swarm.crawler.outputs.car.reader import Archive
-from swarm.crawler.outputs.car.transport import connect_archive
 from swarm.errors import MalformedInput
+from swarm.ipfs.car import encode_car, read_car
+from swarm.ipfs.car_file import CarFile
+from swarm.ipfs.cid import MAX_BLOCK_BYTES, build, raw_cid
+from swarm.ipfs.directory import Entry, encode_directory, parse_directory
 from swarm.model import DISCARDED
 from swarm.protocol.archives import NO_TASKS, SignedSummary, extend_digest, sign_summary
 from swarm.protocol.signing import peer_id_from_seed
-from swarm.storage.car_file import CarFile
 from swarm.wire import decode, encode
 from tests.command import Swarm
 from tests.fake_api import SEED, WORKER, FakeApi
@@ -410,7 +410,7 @@ def test_result_of_repeated_blocks_is_rejected(
 ) -> None:
     finish_with(swarm, api, status=200, **{field: api.store(LARGE_ROW * 12)})
     with monkeypatch.context() as patch:
-        patch.setattr("swarm.crawler.outputs.car.repeats.MAX_REPEATED_BYTES", 12 * MIB)
+        patch.setattr("swarm.apps.crawler.outputs.car.repeats.MAX_REPEATED_BYTES", 12 * MIB)
         assert swarm("results", "-o", "job.car").code == 0
 
     result = swarm(*command, "job.car")
@@ -523,8 +523,8 @@ def test_file_that_is_larger_than_declared_is_not_read(swarm: Swarm, api: FakeAp
 def test_large_results_are_read_in_bounded_memory(
     swarm: Swarm, api: FakeApi, monkeypatch: pytest.MonkeyPatch, method: str
 ) -> None:
-    monkeypatch.setattr("swarm.api.content.BATCH_BYTES", MIB // 4)
-    monkeypatch.setattr("swarm.api.content.PREFETCH_BYTES", MIB)
+    monkeypatch.setattr("swarm.client.content.BATCH_BYTES", MIB // 4)
+    monkeypatch.setattr("swarm.client.content.PREFETCH_BYTES", MIB)
     swarm("submit", *(f"http://site/{number}" for number in range(50)), "-e", "text=p::text")
     for task in api.tasks:
         api.finish(task, {"text": "t" * 400_000}, body=b"tea")

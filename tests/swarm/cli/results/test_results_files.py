@@ -20,9 +20,9 @@ import httpx
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
+from swarm.apps.crawler.outputs.formats import write_rows
+from swarm.apps.crawler.outputs.rows import rows_of
 from swarm.client import Client
-from swarm.crawler.outputs.formats import write_rows
-from swarm.crawler.outputs.rows import rows_of
 from swarm.errors import ApiUnreachable
 from tests.command import Swarm
 from tests.fake_api import KEY, FakeApi

@@ -14,8 +14,8 @@ from typing import Any
 
 import pytest
 
+from swarm.apps.crawler.outputs.csv_file import write_csv
 from swarm.content.manifest import Manifest, encode_manifest
-from swarm.crawler.outputs.csv_file import write_csv
 from tests.command import Swarm
 from tests.fake_api import WORKER, FakeApi
 

@@ -12,8 +12,8 @@ import pytest
 
 from swarm.cli.worker.program import main
 from swarm.errors import ApiError, ApiUnreachable, DirectoryLocked, UntrustedSettings
-from swarm.process.settings import declared
 from swarm.protocol.identity import lock_directory
+from swarm.system.process.settings import declared
 from swarm.worker.settings import WorkerSettings
 
 

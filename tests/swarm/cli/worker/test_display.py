@@ -15,8 +15,8 @@ from swarm.cli.worker.display import (
     format_status_line,
 )
 from swarm.cli.worker.program import main
-from swarm.process.screen import Screen
 from swarm.protocol.identity import open_identity
+from swarm.system.process.screen import Screen
 from swarm.worker.status import STATUS_FILE, JobStatus, ProcessStatus, StatusReporter, WorkerStatus
 
 IDLE = WorkerStatus(state="idle", summary=("Joined.",))

@@ -12,8 +12,8 @@ from swarm.cli.worker.options import describe_options
 from swarm.cli.worker.program import install_service, main, worker
 from swarm.cli.worker.service import build_service, start_service
 from swarm.errors import ConfigurationError
-from swarm.process.services import Launchd, Systemd
-from swarm.process.settings import load
+from swarm.system.process.services import Launchd, Systemd
+from swarm.system.process.settings import load
 from swarm.worker.last_run import OPTIONS_FILE, record_options
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import STATUS_FILE

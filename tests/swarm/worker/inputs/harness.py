@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 import trio
 
-from swarm.content.cid import LEAF_BYTES, Link, build, is_raw, link_leaves, raw_cid
 from swarm.content.manifest import ContentRef
+from swarm.ipfs.cid import LEAF_BYTES, Link, build, is_raw, link_leaves, raw_cid
 from swarm.model import Cid
 from swarm.protocol.inputs import Permit, sign_permit
 from swarm.protocol.signing import peer_id_from_seed

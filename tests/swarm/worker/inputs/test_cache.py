@@ -12,10 +12,10 @@ import pytest
 import trio
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.content.cid import LEAF_BYTES
 from swarm.errors import StoreFull
 from swarm.executors.base import TaskDeferred, TaskFailed
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.traffic import MonthlyCap, Traffic

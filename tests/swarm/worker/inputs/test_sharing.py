@@ -14,8 +14,8 @@ import trio.testing
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.peers import config, eventually
-from swarm.content.cid import build, is_raw
 from swarm.errors import UnreachableError
+from swarm.ipfs.cid import build, is_raw
 from swarm.model import Cid
 from swarm.peer.node import Peer, open_peer
 from swarm.protocol.inputs import PERMIT_TTL_S, Availability, Permit, sign_permit

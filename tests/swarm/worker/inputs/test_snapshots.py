@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from swarm.content.cid import LEAF_BYTES, raw_cid
-from swarm.content.file_archive import Action, Entry, Stored, build_leaves, list_cuts
 from swarm.executors.base import TaskFailed
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.cid import LEAF_BYTES, raw_cid
+from swarm.ipfs.file_archive import Action, Entry, Stored, build_leaves, list_cuts
 from swarm.worker.inputs.trees import measure_directory
 from swarm.worker.outbox.files import store_file
 from swarm.worker.outbox.storage import Storage

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 import trio
 
-from swarm.content.trees import MAX_DEPTH, TreeArchive
 from swarm.errors import UnsupportedValue
 from swarm.executors.base import TaskFailed
+from swarm.ipfs.trees import MAX_DEPTH, TreeArchive
 from tests.swarm.worker.inputs.harness import Worker, generate
 
 NOT_UTF_8 = os.fsdecode(b"caf\xe9")

@@ -16,23 +16,23 @@ import trio
 from trio.testing import MockClock
 
 from harness.sites import open_site, reply
-from rendezvous.policy.claim_limits import is_host_full
+from rendezvous.ledger.policy.claim_limits import is_host_full
+from swarm.apps.crawler.worker.limiter import RequestLimiter
+from swarm.content.capture import TaskFailed
 from swarm.executors.registry import load_executors
-from swarm.process.settings import load
 from swarm.protocol.poll import Failed, Grant, HostTerms, Outcome, PollRejected, PollRequest, PollResponse, Stats
-from swarm.web.capture import TaskFailed
+from swarm.system.process.settings import load
 from swarm.wire import Hello
 from swarm.worker.embed import FunctionExecutor
 from swarm.worker.leasing.concurrency import Concurrency, resolve_concurrency
 from swarm.worker.leasing.effects import Effect, Start, Stop
 from swarm.worker.leasing.executions import Executions
-from swarm.worker.leasing.limiter import RequestLimiter
 from swarm.worker.leasing.poll import expire_leases, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.traffic import Traffic
 from swarm.worker.wake import Wake
-from tests.swarm.web.test_fetcher import open_test_fetcher
+from tests.swarm.apps.crawler.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import done, grant, task_id
 
 now = trio.current_time

@@ -9,11 +9,11 @@ import trio
 from trio.testing import MockClock
 
 from harness.memory_api import MemoryIpfs
-from swarm.content.bundle import read_bundle
-from swarm.content.frames import CompressedBlock
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.bundle import read_bundle
+from swarm.ipfs.frames import CompressedBlock
 from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file

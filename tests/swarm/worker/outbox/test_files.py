@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from swarm.content.bundle import read_bundle
-from swarm.content.cid import LEAF_BYTES, build
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.executors.base import TaskFailed
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
+from swarm.ipfs.bundle import read_bundle
+from swarm.ipfs.cid import LEAF_BYTES, build
 from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.files import store_file
 from swarm.worker.outbox.records import JournalRecord, State

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from swarm.storage.blocks import BlockStore
+from swarm.ipfs.blocks import BlockStore
 from swarm.worker.outbox.storage import Storage
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarm.cli.worker.money import wallet
-from swarm.content.cid import raw_cid
+from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import load_identity
 from swarm.worker.payments.voucher_checks import Expected
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store

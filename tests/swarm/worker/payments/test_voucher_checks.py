@@ -14,9 +14,9 @@ import trio
 from eth_account import Account as EthAccount
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.content.cid import parse_cid, raw_cid
 from swarm.errors import StoreFull
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, Escrow, Voucher, chain_task_id, next_tasks_root, sign_voucher
+from swarm.ipfs.cid import parse_cid, raw_cid
 from swarm.protocol.poll import CompletionProof, Done, Grant, SignedVoucher, VoucherTask
 from swarm.protocol.statements import IOU_TTL_S
 from swarm.wire import EthereumSettings, TaskBody

@@ -1,0 +1,1 @@
+"""The root's halves of the applications in ``swarm.apps``."""

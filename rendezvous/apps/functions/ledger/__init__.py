@@ -1,0 +1,1 @@
+"""The ledger's operations and queries for function calls."""

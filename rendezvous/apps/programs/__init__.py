@@ -1,0 +1,1 @@
+"""The private root of a program that uses ``swarm python --on``."""

@@ -1,0 +1,1 @@
+"""Backups, schedules, the intake from Redis, and the root of a local swarm."""

@@ -1,0 +1,62 @@
+"""The ``fetch`` executor, which stores response bodies.
+
+Every response is a result, including a 404 or 500, unless ``ok_status`` restricts the statuses. A 429 or a challenge
+page always fails, and a 403 fails unless ``ok_status`` lists it. A page that is cut off, or hidden behind a login
+form, fails too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Annotated, Any
+
+from msgspec import Meta
+
+from swarm.apps.crawler.executors.each_url import PageSpec, each_url, store_page
+from swarm.apps.crawler.executors.listed_pages import ListExecutor
+from swarm.apps.crawler.executors.looks import describe_look
+from swarm.apps.crawler.executors.render import read_page
+from swarm.apps.crawler.parsing.parser import Parsed
+from swarm.content.manifest import UrlOutcome
+from swarm.executors.base import Capture, Execution, Tools
+from swarm.executors.spec import HttpStatus, read_spec
+from swarm.wire import TaskBody
+
+_ANY_BUT_BLOCKED = frozenset(range(100, 600)) - {403}
+
+
+class FetchSpec(PageSpec, frozen=True):
+    """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses that do not indicate a block."""
+
+    ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
+
+
+class Fetch(ListExecutor):
+    """The executor for ``fetch`` tasks."""
+
+    version = "1"
+
+    @staticmethod
+    def read(spec: Mapping[str, Any]) -> FetchSpec:
+        """Parse and validate a spec.
+
+        Raises:
+            TaskFailed: With reason ``bad_spec``.
+        """
+        return read_spec(spec, FetchSpec)
+
+    async def run(self, task: TaskBody, tools: Tools) -> Execution:
+        """Fetch the task's URLs and store their bodies."""
+        spec = self.read(task.spec)
+        ok_status = _ANY_BUT_BLOCKED if spec.ok_status is None else spec.ok_status
+
+        async def process(capture: Capture) -> UrlOutcome:
+            await self._check_page(task, capture, tools, ok_status)
+            page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
+            return await store_page(page, tools, {}, look=describe_look(task, page, b""))
+
+        return await each_url(task, tools, process)
+
+
+async def _extract_nothing(_: Capture) -> Parsed:
+    return Parsed(records=b"", count=0, found=frozenset())

@@ -1,4 +1,0 @@
-"""Logging in to sites with their own forms.
-
-It may import ``swarm.web`` and, of the crawler, only ``extract`` and ``links``.
-"""

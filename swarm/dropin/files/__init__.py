@@ -1,4 +1,0 @@
-"""The caller's side of ``--files``: sending a program's files, and applying its calls' changes.
-
-``swarm.functions.view`` is the worker's side, and ``docs/reference/files.md`` has the rules.
-"""

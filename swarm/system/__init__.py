@@ -1,0 +1,1 @@
+"""Processes, files, networking and text. This package knows nothing about tasks."""

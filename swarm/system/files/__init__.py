@@ -1,0 +1,1 @@
+"""Atomic output files, SQLite files and temporary databases."""

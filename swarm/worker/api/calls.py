@@ -1,0 +1,100 @@
+"""Single asynchronous API requests, with a timeout and a response size limit.
+
+Choosing a root and retrying are left to ``swarm.worker.api.enrolment`` and ``swarm.worker.api.client``.
+"""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Mapping
+from typing import Final
+
+import httpx
+import trio
+
+from swarm.client.http import parse_error_response, parse_proxy_error, unreachable
+from swarm.errors import ApiUnreachable
+from swarm.system.net.error_text import is_untrusted
+from swarm.system.net.proxy import find_proxy
+from swarm.wire import MAX_POLL_BYTES
+
+REQUEST_TIMEOUT_S: Final = 10.0
+MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES
+_UNTRUSTED_HINT: Final = (
+    "use the root's current join link, including the key ID at the end\n"
+    "if a private CA signed the certificate, pass the CA with --ca-file"
+)
+
+
+async def call(
+    http: httpx.AsyncClient,
+    method: str,
+    url: str,
+    *,
+    api_key: str | None,
+    params: dict[str, str] | None = None,
+    body: bytes | None = None,
+    timeout_s: float = REQUEST_TIMEOUT_S,
+    content_type: str = "application/json",
+    headers: Mapping[str, str] | None = None,
+) -> bytes:
+    """Send a request and return the body of a successful response.
+
+    ``timeout_s`` covers the whole exchange, so ``http`` should have no timeout of its own.
+
+    Raises:
+        ApiError: The root returned an error response.
+        ApiUnreachable: The request failed or timed out, or the response did not come from a root.
+    """
+    headers = dict(headers or {})
+    if body is not None:
+        headers["Content-Type"] = content_type
+    if api_key is not None:
+        headers["Authorization"] = f"Bearer {api_key}"
+    try:
+        with trio.fail_after(timeout_s):
+            async with http.stream(method, url, params=params, content=body, headers=headers) as response:
+                content = await _read_body(response, url)
+    except (httpx.HTTPError, httpx.InvalidURL, trio.TooSlowError, ssl.SSLError) as exc:
+        tls_hint = _UNTRUSTED_HINT if is_untrusted(exc) else None
+        raise unreachable(url, exc, hint=tls_hint or _proxy_hint(url)) from exc
+    # The stream refers back to the response. That cycle would keep each uploaded body until the next collection.
+    response.stream = httpx.ByteStream(b"")
+    if response.is_success:
+        return content
+    error = parse_error_response(response.status_code, content) or parse_proxy_error(url, response.status_code)
+    if error is not None:
+        raise error
+    raise ApiUnreachable(
+        url, f"received HTTP {response.status_code} from a server that is not a swarm root", hint=_proxy_hint(url)
+    )
+
+
+async def pin_address(url: str) -> str:
+    """Connect to the server of an ``http`` URL, and return the URL with that server's IP address as its host.
+
+    Raises:
+        ApiUnreachable: No address accepted the connection.
+    """
+    parsed = httpx.URL(url)
+    try:
+        with trio.fail_after(REQUEST_TIMEOUT_S):
+            async with await trio.open_tcp_stream(parsed.host, parsed.port or 80) as stream:
+                return str(parsed.copy_with(host=stream.socket.getpeername()[0]))
+    except (OSError, trio.TooSlowError) as exc:
+        raise unreachable(url, exc) from exc
+
+
+def _proxy_hint(url: str) -> str | None:
+    return "the request used the proxy from the environment; NO_PROXY exempts a host" if find_proxy(url) else None
+
+
+async def _read_body(response: httpx.Response, url: str) -> bytes:
+    parts = []
+    length = 0
+    async for part in response.aiter_bytes():
+        length += len(part)
+        if length > MAX_RESPONSE_BYTES:
+            raise ApiUnreachable(url, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
+        parts.append(part)
+    return b"".join(parts)

@@ -1,1 +1,0 @@
-"""The execution of code that requesters send, for ``--accept-code``."""
