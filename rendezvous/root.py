@@ -79,8 +79,8 @@ from rendezvous.wiring import (
     save_workers_periodically,
 )
 from swarm import __version__
-from swarm.apps.crawler.web.agent import user_agent
 from swarm.errors import ConfigurationError, SwarmError
+from swarm.protocol.agent import user_agent
 from swarm.system.net.bind import is_loopback_only
 from swarm.system.process.descriptors import raise_descriptor_limit
 from swarm.system.process.extras import explain_missing_libp2p

@@ -61,9 +61,9 @@ from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
 from rendezvous.settings import RootSettings
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import Inline, RootStore
-from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.errors import SwarmError
 from swarm.model import CRAWL_KIND, Role
+from swarm.protocol.agent import trusted_cas, user_agent
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
 from swarm.system.net.urls import origin_of
 from swarm.system.process.lazy import lazy_instance

@@ -12,7 +12,7 @@ from rendezvous.api.http.envelope import copy_as
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.manifests import load_manifests
 from rendezvous.store.port import RootStore
-from swarm.apps.crawler.results.joins import Joiner
+from swarm.client.joins import Joiner
 from swarm.client.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import TERMINAL, Cid, JobId, Status

@@ -26,9 +26,9 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.settings import RootSettings
 from rendezvous.store.private_blocks import TransientBlocks
 from rendezvous.wiring import OPERATOR
-from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.errors import SwarmError
 from swarm.model import JobId, TaskId
+from swarm.protocol.agent import trusted_cas, user_agent
 from swarm.protocol.membership import JobRequest, JoinResponse, Program
 from swarm.system.process.lazy import lazy_instance
 

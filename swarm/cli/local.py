@@ -87,7 +87,7 @@ def refuse_local_settings(local_settings: Mapping[str, Any], command: str | None
 
 
 def _has_browser() -> bool:
-    from swarm.apps.crawler.browser.discovery import find_browser
+    from swarm.system.process.browser import find_browser
 
     try:
         find_browser(os.environ.get("SWARM_BROWSER"))

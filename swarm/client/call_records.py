@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from swarm.apps.crawler.results.downloads import name_file
+from swarm.client.downloads import name_file
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.records import to_json_record
 from swarm.errors import MalformedInput

@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Self
 from urllib.parse import quote
 from weakref import WeakValueDictionary
 
-from swarm.apps.crawler.results.joins import join_batches
 from swarm.client.address import split_key_id
 from swarm.client.connection import Connection
 from swarm.client.content import ContentReader, Page, measure_result, prefetch, split_results
 from swarm.client.failover import Failover
 from swarm.client.following import WAIT_S, Follower
 from swarm.client.job_polling import poll_job
+from swarm.client.joins import join_batches
 from swarm.client.open_jobs import OpenJobCalls
 from swarm.client.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.client.schedules import ScheduleCalls

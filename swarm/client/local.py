@@ -23,8 +23,6 @@ import attrs
 import orjson
 
 from swarm import __version__
-from swarm.apps.crawler.browser.discovery import find_browser
-from swarm.apps.crawler.web.agent import trusted_cas
 from swarm.client.address import is_https
 from swarm.client.client import Client, Receipt
 from swarm.client.fork_server import ForkedWorker, ensure_address, start_fork_server
@@ -32,10 +30,12 @@ from swarm.content.calls import LOCAL_KIND
 from swarm.content.manifest import RENDER_LABEL
 from swarm.errors import ApiError, SwarmError
 from swarm.model import JobId
+from swarm.protocol.agent import trusted_cas
 from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.system.net.plain_http import to_https
 from swarm.system.net.proxy import list_proxy_variables
+from swarm.system.process.browser import find_browser
 from swarm.system.process.children import Child, ChildProcesses, can_fork, start_detached, wait_for_exit
 from swarm.system.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.system.process.idle import close_idle

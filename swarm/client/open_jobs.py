@@ -220,7 +220,7 @@ class OpenJobCalls:
         return [self._build_response(result, pages.get(result.task)) for result in results]
 
     def _build_response(self, result: Result, page: Page | None) -> ExchangeResponse:
-        from swarm.apps.crawler.access.sealing import unseal
+        from swarm.content.sealing import unseal
 
         if result.status is not Status.COMPLETED or result.problem:
             return ExchangeResponse(result=result)
@@ -239,6 +239,6 @@ class OpenJobCalls:
 
     @functools.cached_property
     def _private_key(self) -> X25519PrivateKey:
-        from swarm.apps.crawler.access.sealing import derive_private_key
+        from swarm.content.sealing import derive_private_key
 
         return derive_private_key(self._api_key)

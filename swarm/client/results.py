@@ -10,8 +10,8 @@ from typing import Any, Final
 import attrs
 import orjson
 
-from swarm.apps.crawler.results.downloads import name_file
 from swarm.client.call_records import convert_record
+from swarm.client.downloads import name_file
 from swarm.content.calls import RESULT_KEY, is_call
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.packed_results import convert_packed

@@ -1,7 +1,7 @@
 """Steps: the requests that a crawl's options ask for, as opposed to the links that it discovers.
 
 A worker reports a page's steps beside its links: the next page, and each row's detail page and files. The root turns
-them into tasks without applying its heuristics. Readers then join the results (``swarm.apps.crawler.results.joins``).
+them into tasks without applying its heuristics. Readers then join the results (``swarm.client.joins``).
 """
 
 from __future__ import annotations

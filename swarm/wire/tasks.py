@@ -208,7 +208,7 @@ class TaskBody(Response, frozen=True):
     generation: Annotated[int, Meta(ge=1, le=MAX_INT)] | None = None
     #: The reward, if it is paid by voucher. The worker checks its voucher against this amount.
     voucher_wei: WeiText | None = None
-    #: The page's state in the previous crawl (see ``swarm.apps.crawler.results.previous``).
+    #: The page's state in the previous crawl (see ``swarm.content.previous``).
     earlier: dict[str, Any] | None = None
     request: RequestOptions | None = None
     #: The job's cookies for this host; None if the job has no cookie jar.

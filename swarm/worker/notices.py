@@ -9,10 +9,10 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.eth.amounts import show_wei
 from swarm.protocol.identity import ETH_FILE, Identity
 from swarm.system.net.proxy import list_proxy_variables
+from swarm.system.process.browser import find_browser
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import Settings
 from swarm.worker.api.client import ApiClient

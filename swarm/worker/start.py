@@ -15,14 +15,14 @@ import attrs
 import structlog
 import trio
 
-from swarm.apps.crawler.browser.discovery import find_browser
-from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.errors import ConfigurationError, DirectoryLocked, MalformedInput
 from swarm.eth.abi import is_address
 from swarm.executors.base import Executor
+from swarm.protocol.agent import trusted_cas, user_agent
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.system.net.certificates import write_ca_bundle
+from swarm.system.process.browser import find_browser
 from swarm.system.process.exception_groups import single_exception
 from swarm.system.process.extras import explain_missing_libp2p
 from swarm.system.process.fast_import import WSL_ADVICE

@@ -25,7 +25,6 @@ from swarm.apps.crawler.access.direct import log_in_directly, open_direct_fetche
 from swarm.apps.crawler.executors.scrape import Scrape
 from swarm.apps.crawler.parsing.parser import open_parser
 from swarm.apps.crawler.reports.builder import ReportBuilder
-from swarm.apps.crawler.web.agent import user_agent
 from swarm.apps.crawler.web.fetcher import FetchSettings
 from swarm.apps.crawler.web.gate import OPEN
 from swarm.apps.crawler.worker.cookies import SharedCookies
@@ -35,6 +34,7 @@ from swarm.content.losses import LossLog
 from swarm.content.manifest import Manifest
 from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Status
+from swarm.protocol.agent import user_agent
 from swarm.wire import REQUEST_DIGEST_KEY, Login, RequestOptions, encode
 from tests.swarm.apps.crawler.access.login_sites import GUEST_PRICE, MEMBER_PRICE, NAME, PASSWORD, SECRET, html
 from tests.swarm.apps.crawler.access.test_login import read_page

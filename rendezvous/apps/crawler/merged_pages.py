@@ -1,4 +1,4 @@
-"""The URL under which the baseline of an incremental crawl had a page's rows. See ``results.merged_pages``."""
+"""The URL under which the baseline of an incremental crawl had a page's rows. See ``swarm.client.merged_pages``."""
 
 from __future__ import annotations
 

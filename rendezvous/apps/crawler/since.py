@@ -21,9 +21,9 @@ from rendezvous.store.port import RootStore
 from rendezvous.store.verify import read_manifests
 from swarm.apps.crawler.extract.versions import VERSIONS
 from swarm.apps.crawler.jobs.options import list_spec_keys
-from swarm.apps.crawler.results.previous import PreviousPage
 from swarm.client.jobs.option_types import Affects
 from swarm.content.manifest import Manifest
+from swarm.content.previous import PreviousPage
 from swarm.content.steps import TEMPLATES
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
 from swarm.wire import LAST, REQUEST_DIGEST_KEY, CrawlRules

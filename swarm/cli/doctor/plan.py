@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import attrs
 
-from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.apps.functions.worker.sandbox import Sandbox
 from swarm.cli.doctor.account import check_account
 from swarm.cli.doctor.connectivity import check_connectivity
@@ -21,6 +20,7 @@ from swarm.client.address import add_key_id, is_https, split_key_id
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import is_locked
 from swarm.system.net.urls import is_same
+from swarm.system.process.browser import find_browser
 from swarm.system.process.settings import ENVIRONMENT_PREFIX, directory, load, setting
 from swarm.system.text.shell import quote
 from swarm.worker.directory import describe_host, find_directory

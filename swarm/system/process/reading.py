@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from pathlib import PosixPath
 from typing import Any, BinaryIO, Final
 
-from swarm.apps.functions.open_files import list_open_files
+from swarm.system.process.open_files import list_open_files
 
 #: Linux's ``struct flock``, for a lock on a whole file.
 _WHOLE_FILE: Final = struct.pack("hhqqi4x", fcntl.F_WRLCK, os.SEEK_SET, 0, 0, 0)

@@ -11,10 +11,10 @@ import httpx
 import orjson
 import pytest
 
-from swarm.apps.crawler.results.joins import BATCH_ROWS, join_batches
 from swarm.client import Client
 from swarm.client.connection import PAGE_SIZE
 from swarm.client.job_polling import poll_finished_tasks
+from swarm.client.joins import BATCH_ROWS, join_batches
 from swarm.client.results import Result
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.model import Status

@@ -21,8 +21,8 @@ from rendezvous.apps.crawler.quality.repair_pages import StoredPages, Unreadable
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.port import RootStore
-from swarm.apps.crawler.results.previous import PreviousPage
 from swarm.content.manifest import Change, ContentRef, UrlOutcome, encode_manifest
+from swarm.content.previous import PreviousPage
 from swarm.content.steps import selectors_of
 from swarm.ipfs import cid
 from swarm.model import Cid

@@ -20,7 +20,6 @@ from rendezvous.store.manifests import load_manifests
 from rendezvous.store.port import RootStore
 from swarm.apps.crawler.jobs.options import list_spec_keys
 from swarm.apps.crawler.links.patterns import FEW_PAGES
-from swarm.apps.crawler.results.previous import GONE_STATUS
 from swarm.client.jobs.option_types import Affects
 from swarm.content.login import (
     ANONYMOUS,
@@ -34,6 +33,7 @@ from swarm.content.login import (
     is_moved,
 )
 from swarm.content.manifest import UrlOutcome
+from swarm.content.previous import GONE_STATUS
 from swarm.errors import ContentMismatch, MalformedInput
 from swarm.model import DUPLICATE, GONE
 from swarm.stored_text import read_any_status

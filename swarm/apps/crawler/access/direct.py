@@ -12,10 +12,10 @@ import anyio
 from swarm.apps.crawler.access.login import Session, log_in
 from swarm.apps.crawler.access.login_client import LoginServices, ReadPage
 from swarm.apps.crawler.web.access import SiteAccess
-from swarm.apps.crawler.web.agent import trusted_cas, user_agent
 from swarm.apps.crawler.web.fetcher import Fetcher, FetchSettings
 from swarm.apps.crawler.web.gate import Gate
 from swarm.apps.crawler.web.robots_file import fetch_robots, read_rules
+from swarm.protocol.agent import trusted_cas, user_agent
 from swarm.system.net.urls import host_of
 from swarm.wire import RequestOptions, RobotsAnswer
 

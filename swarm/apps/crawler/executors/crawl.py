@@ -36,10 +36,10 @@ from swarm.apps.crawler.extract.versions import VERSIONS
 from swarm.apps.crawler.links.scope import clean_url, matches
 from swarm.apps.crawler.links.skips import Skip
 from swarm.apps.crawler.parsing.parser import Parsed, Parser, ensure_parser
-from swarm.apps.crawler.results.previous import GONE_STATUS, PreviousPage
 from swarm.content.capture import SiteOptedOut
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
+from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.spec import read_spec

@@ -85,9 +85,9 @@ async def open_direct_site(
         if not renders:
             yield fetch, None
             return
-        from swarm.apps.crawler.browser.discovery import find_browser
         from swarm.apps.crawler.browser.pool import open_browser
         from swarm.apps.crawler.executors.adaptive import AdaptivePolicy
+        from swarm.system.process.browser import find_browser
 
         program = find_browser(os.environ.get("SWARM_BROWSER"))
         async with open_browser(BrowserSettings(program=program, max_tabs=1)) as browser:

@@ -12,8 +12,8 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from swarm.apps.crawler.access.sealing import KEY_BYTES, seal
 from swarm.apps.crawler.executors.each_url import outcome_of
+from swarm.content.sealing import KEY_BYTES, seal
 from swarm.executors.base import Execution, TaskFailed, Tools
 from swarm.executors.spec import Spec, read_spec
 from swarm.model import Reason

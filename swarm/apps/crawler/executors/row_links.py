@@ -16,9 +16,9 @@ import attrs
 import orjson
 
 from swarm.apps.crawler.executors.each_url import outcome_of
-from swarm.apps.crawler.results.downloads import choose_file_name, guess_media_type
 from swarm.apps.crawler.web.own_request import is_same_site
 from swarm.apps.crawler.web.refresh import find_base_url
+from swarm.client.downloads import choose_file_name, guess_media_type
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import MAX_LINKS
 from swarm.content.steps import Role, Step, list_written_links

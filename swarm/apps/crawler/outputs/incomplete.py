@@ -18,8 +18,8 @@ from typing import Any
 from swarm.apps.crawler.outputs.spool import spool_directory
 from swarm.apps.crawler.outputs.target import DATABASES, Target
 from swarm.apps.crawler.reports.catalog import UNFINISHED
-from swarm.apps.crawler.results.joins import ERROR
 from swarm.client.jobs.report import JobFinding, JobReport
+from swarm.client.joins import ERROR
 from swarm.client.results import WARNING
 from swarm.errors import BadRun
 from swarm.model import TaskId

@@ -27,8 +27,8 @@ from swarm.apps.crawler.reports.siblings import SiblingIndex
 from swarm.apps.crawler.reports.sitemaps import Sitemaps
 from swarm.apps.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_findings
 from swarm.apps.crawler.reports.templates import Templates, drop_repeated_note
-from swarm.apps.crawler.results.joins import ERROR
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
+from swarm.client.joins import ERROR
 from swarm.client.results import WARNING, describe_rendering
 from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS

@@ -19,7 +19,6 @@ import attrs
 import msgspec
 import trio
 
-from swarm.apps.crawler.web.agent import is_swarm_agent, trusted_cas, user_agent
 from swarm.apps.crawler.web.blocked import raise_if_blocked
 from swarm.apps.crawler.web.cookies import Cookies
 from swarm.apps.crawler.web.dns import DnsCache, Resolve, resolve_name
@@ -54,6 +53,7 @@ from swarm.content.capture import Capture, SiteOptedOut, TaskDeclined, TaskDefer
 from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
 from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable
+from swarm.protocol.agent import is_swarm_agent, trusted_cas, user_agent
 from swarm.system.net.proxy import proxy_of
 from swarm.system.net.urls import host_of, origin_of
 from swarm.wire import RequestOptions

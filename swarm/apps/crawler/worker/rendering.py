@@ -36,10 +36,10 @@ async def open_shared_browser(settings: WorkerSettings, fetcher: Fetcher) -> Asy
     if not settings.render:
         yield None
         return
-    from swarm.apps.crawler.browser.discovery import find_browser
     from swarm.apps.crawler.browser.model import BrowserSettings
     from swarm.apps.crawler.browser.pool import open_browser
     from swarm.apps.crawler.executors.adaptive import AdaptivePolicy
+    from swarm.system.process.browser import find_browser
 
     program = find_browser(settings.browser)
     async with open_browser(BrowserSettings(program=program, max_tabs=settings.render_tabs)) as browser:

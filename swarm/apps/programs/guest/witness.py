@@ -16,7 +16,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarm.apps.functions.file_events import READING, Operation
-from swarm.apps.functions.open_files import has_unnamed_shared_memory
 from swarm.apps.functions.wrappers import watch_method
 from swarm.apps.programs.forks import count_without_keepers, is_keeper
 from swarm.apps.programs.guest.budget import Budget
@@ -34,6 +33,7 @@ from swarm.apps.programs.resuming.records import (
     open_writer,
 )
 from swarm.system.process.descendants import Descendants
+from swarm.system.process.open_files import has_unnamed_shared_memory
 from swarm.system.process.platform import read_fields
 from swarm.system.process.retention import LIMIT_VARIABLE, Allowance
 

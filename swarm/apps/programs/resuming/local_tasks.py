@@ -15,7 +15,6 @@ from typing import Final
 
 import attrs
 
-from swarm.apps.functions.open_files import list_writable_files
 from swarm.apps.programs.resuming.contents import Contents
 from swarm.apps.programs.resuming.records import (
     ABSENT,
@@ -39,6 +38,7 @@ from swarm.apps.programs.resuming.records import (
     observe,
 )
 from swarm.ipfs.file_archive import digest_tail
+from swarm.system.process.open_files import list_writable_files
 from swarm.system.text.terminal import escape_line
 
 #: A check that takes less is repeated for every submission.

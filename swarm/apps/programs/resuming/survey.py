@@ -20,7 +20,6 @@ from typing import Final
 
 from msgspec.structs import astuple
 
-from swarm.apps.functions.open_files import list_writable_files
 from swarm.apps.programs.files.listing import Listing
 from swarm.apps.programs.files.tracking import LOCK, Tracker
 from swarm.apps.programs.resuming.contents import MAX_TIME_SHARE
@@ -29,6 +28,7 @@ from swarm.apps.programs.resuming.records import ANY_FILE, Identity, Record, Sta
 from swarm.apps.programs.resuming.unseen import FILE_CLOCK_NS, iter_changed
 from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError
+from swarm.system.process.open_files import list_writable_files
 
 _INTERVAL_S: Final = 1.0
 #: The listings may take this long besides their share of the run, and longer if calls may have unnamed outputs.

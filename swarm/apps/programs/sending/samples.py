@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 import attrs
 import msgspec
 
-from swarm.apps.functions.open_files import list_open_files
 from swarm.apps.programs.calls import Call
 from swarm.apps.programs.checking.differences import Comparison, Difference, Run
 from swarm.apps.programs.checking.outlines import MAX_TEXT_BYTES, Container, Outline, outline_data, outline_value
@@ -30,6 +29,7 @@ from swarm.content.layout import find_root
 from swarm.content.offered_files import Node
 from swarm.errors import UnsupportedValue
 from swarm.ipfs.file_archive import Action
+from swarm.system.process.open_files import list_open_files
 from swarm.system.text.paths import show_path
 
 _MAX_FILES: Final = 20

@@ -8,8 +8,8 @@ from harness.sites import open_site, reply
 from rendezvous.apps.crawler.ledger.logins import FinishLogin, LoginOrder, PaceLogin
 from rendezvous.apps.crawler.logins import Logins
 from swarm.apps.crawler.web.access import SiteAccess
-from swarm.apps.crawler.web.agent import trusted_cas
 from swarm.apps.crawler.web.guard import Guard
+from swarm.protocol.agent import trusted_cas
 from swarm.wire import Login, RequestOptions, RobotsAnswer
 
 

@@ -13,7 +13,6 @@ import pytest
 import trio
 from cryptography import x509
 
-from swarm.apps.crawler.web.agent import trusted_cas
 from swarm.client import Client
 from swarm.client.failover import Failover
 from swarm.client.http import ApiHttp
@@ -21,6 +20,7 @@ from swarm.client.profile import Profile, read_profile, write_profile
 from swarm.errors import ApiUnreachable, ConfigurationError, IpfsUnreachable, MalformedInput
 from swarm.ipfs.cid import raw_cid
 from swarm.ipfs.kubo import IpfsUploader
+from swarm.protocol.agent import trusted_cas
 from swarm.protocol.identity import Identity, open_identity
 from swarm.protocol.root_certificate import issue_certificate, trust_swarm_key
 from swarm.protocol.signing import JoinLink, format_join_link, parse_join_link, peer_id_from_seed

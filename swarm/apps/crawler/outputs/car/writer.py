@@ -14,9 +14,9 @@ import orjson
 from swarm.apps.crawler.outputs.car import layout
 from swarm.apps.crawler.outputs.car.repeats import ArchiveContentReader
 from swarm.apps.crawler.outputs.rows import rows_of
-from swarm.apps.crawler.results.joins import Joiner
 from swarm.client.archives import list_archive
 from swarm.client.content import ContentReader, prefetch
+from swarm.client.joins import Joiner
 from swarm.client.results import Result
 from swarm.content.manifest import SECRET_HEADERS, Manifest, UrlOutcome, decode_manifest
 from swarm.content.task_names import name_result

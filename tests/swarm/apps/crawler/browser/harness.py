@@ -12,13 +12,13 @@ import trio
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.sites import reply
-from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.apps.crawler.browser.model import BrowserSettings, RenderOptions
 from swarm.apps.crawler.browser.pool import Browser, open_browser
 from swarm.apps.crawler.web.fetcher import Fetcher, FetchSettings, open_fetcher
 from swarm.apps.crawler.web.gate import OPEN
 from swarm.apps.crawler.web.own_request import PLAIN
 from swarm.content.capture import TaskFailed
+from swarm.system.process.browser import find_browser
 from swarm.wire import RobotsAnswer
 
 #: Set TEST_BROWSER=chromium to run the tests with another browser.

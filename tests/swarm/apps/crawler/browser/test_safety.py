@@ -17,9 +17,9 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.scene import command
 from harness.sites import open_site, reply
 from harness.tied import tied
-from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.apps.crawler.browser.pool import verify_browser
 from swarm.errors import ConfigurationError
+from swarm.system.process.browser import find_browser
 from swarm.system.process.settings import load
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.start import _validate_settings

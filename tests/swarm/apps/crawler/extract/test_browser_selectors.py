@@ -12,9 +12,9 @@ import subprocess
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from swarm.apps.crawler.browser.discovery import find_browser
 from swarm.apps.crawler.extract.html_tree import HtmlPage
 from swarm.apps.crawler.extract.selectors import read_selector
+from swarm.system.process.browser import find_browser
 from tests.swarm.apps.crawler.browser.harness import PROGRAM
 
 #: Set SELECTOR_SEED to try other cases.

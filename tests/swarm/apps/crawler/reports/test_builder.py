@@ -11,8 +11,8 @@ from swarm.apps.crawler.reports.builder import ReportBuilder
 from swarm.apps.crawler.reports.decisions import exit_code
 from swarm.apps.crawler.reports.status import report_status
 from swarm.apps.crawler.reports.verdict import raise_for_crawl
-from swarm.apps.crawler.results.joins import Joiner
 from swarm.client.jobs.report import JobReport
+from swarm.client.joins import Joiner
 from swarm.client.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import SwarmError

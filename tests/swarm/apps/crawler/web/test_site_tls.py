@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness.sites import certificate, open_site, reply
-from swarm.apps.crawler.web.agent import trusted_cas
+from swarm.protocol.agent import trusted_cas
 from swarm.system.net.certificates import trust_certificates
 from tests.swarm.apps.crawler.web.test_request_options import tried
 

@@ -11,10 +11,10 @@ import trio
 from harness.patience import TEST_TIMEOUT_S
 from harness.sites import ReceivedRequest, Site, open_site, redirect, reply
 from swarm.apps.crawler.executors.crawl import Crawl
-from swarm.apps.crawler.results.previous import PreviousPage
 from swarm.apps.crawler.web.fetcher import FetchSettings, open_fetcher
 from swarm.content.manifest import UrlOutcome
 from swarm.content.outlinks import Outlinks
+from swarm.content.previous import PreviousPage
 from swarm.executors.base import TaskFailed, Tools
 from tests.swarm.apps.crawler.executors.test_executors import ALICE, Store, no_rules, task
 

@@ -5,7 +5,7 @@ import sys
 
 EXCHANGE = """
 import mmap, os
-from swarm.apps.functions.open_files import has_unnamed_shared_memory
+from swarm.system.process.open_files import has_unnamed_shared_memory
 with open("mapped", "r+") as file, mmap.mmap(file.fileno(), 1):
     assert not has_unnamed_shared_memory()
 memory = mmap.mmap(-1, 1)

@@ -13,9 +13,9 @@ import attrs
 import msgspec
 import orjson
 
-from swarm.apps.crawler.results.downloads import name_file
-from swarm.apps.crawler.results.merged_pages import MergedPages
 from swarm.client.content import split_results
+from swarm.client.downloads import name_file
+from swarm.client.merged_pages import MergedPages
 from swarm.client.results import SCREENSHOT, WARNING, Result
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.steps import DETAIL_URL, JOIN_KEY, Join, Role, list_links, resolve_link
