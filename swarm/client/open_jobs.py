@@ -203,7 +203,7 @@ class OpenJobCalls:
         Raises:
             MalformedInput: The request is invalid, or has a header that requesters may not set.
         """
-        from swarm.apps.crawler.web.own_request import read_options
+        from swarm.content.request_options import read_options
 
         if len(body) > MAX_EXCHANGE_BODY_BYTES:
             raise MalformedInput(f"the request body is {len(body)} bytes; the limit is {MAX_EXCHANGE_BODY_BYTES}")

@@ -251,7 +251,7 @@ def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple
 
 def _encode_options(options: RequestOptions, key: str) -> tuple[str, str]:
     """Validate request options, and return their digest and their JSON."""
-    from swarm.apps.crawler.web.own_request import check_options  # a job of functions needs no client for sites
+    from swarm.content.request_options import check_options
 
     check_options(options)
     encoded = encode(options)

@@ -21,11 +21,11 @@ from swarm.apps.crawler.outputs.downloads import save_files
 from swarm.apps.crawler.reports.builder import ReportBuilder
 from swarm.apps.crawler.reports.catalog import UNREADABLE
 from swarm.apps.crawler.reports.verdict import Verdict, log_report, raise_for_crawl
-from swarm.apps.crawler.web.own_request import read_options
 from swarm.client.client import Client, Result
 from swarm.client.jobs.option_types import Part
 from swarm.client.jobs.runner import open_run
 from swarm.client.results import describe_rendering
+from swarm.content.request_options import read_options
 from swarm.errors import MalformedInput
 from swarm.model import DISCARDED, Reason
 from swarm.wire import RequestOptions, Submission

@@ -72,7 +72,7 @@ class RequestArguments(NamedTuple):
         return request
 
     def _build(self, url: str) -> RequestOptions:
-        from swarm.apps.crawler.web.own_request import read_options
+        from swarm.content.request_options import read_options
 
         headers, cookie_headers = _read_headers(self.headers)
         cookies = _parse_cookies([*_read_cookie_files(self.cookies, url), *cookie_headers])
@@ -208,7 +208,7 @@ def _read_cookie_files(values: Iterable[str], url: str) -> Iterator[str]:
 
 
 def _read_jar(lines: Sequence[str], url: str, *, source: str) -> Iterator[str]:
-    from swarm.apps.crawler.web.own_request import read_options
+    from swarm.content.request_options import read_options
 
     cookies, omitted = select_cookies(list(read_cookie_jar(lines, source=source)), url, now=time.time())
     reasons = ", ".join(f"{count} {reason}" for reason, count in omitted.most_common())

@@ -12,7 +12,8 @@ from typing import Final
 from swarm.apps.crawler.browser.connection import Message
 from swarm.apps.crawler.web.cookie_rules import DOTLESS_SUFFIX
 from swarm.apps.crawler.web.cookies import Cookies, is_http_only
-from swarm.apps.crawler.web.own_request import is_reserved_header, is_same_site
+from swarm.apps.crawler.web.own_request import is_same_site
+from swarm.content.request_options import is_reserved_header
 from swarm.wire import RequestOptions
 
 #: These describe the job's own request, not those of scripts.

@@ -24,9 +24,9 @@ import attrs
 import msgspec
 
 from swarm.apps.crawler.spiders.credentials import SpiderCredentials
-from swarm.apps.crawler.web.own_request import is_reserved_header
 from swarm.client.client import Client
 from swarm.client.open_jobs import ExchangeResponse
+from swarm.content.request_options import is_reserved_header
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
 from swarm.system.net.interruption import ThreadGroup

@@ -6,8 +6,8 @@ import swarm as swarm_package
 from harness.sites import open_site, reply
 from swarm.apps.crawler.by_example.job import learn_selectors
 from swarm.apps.crawler.jobs.definition import JobDefinition
-from swarm.apps.crawler.web.own_request import read_options
 from swarm.client.jobs.validation import InvalidOption
+from swarm.content.request_options import read_options
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 EXAMPLES = {"name": "GREEN TEA", "price": "12.50"}

@@ -16,10 +16,11 @@ import pytest
 from harness.sites import ReceivedRequest, Site, certificate, open_site, redirect, reply
 from swarm.apps.crawler.web.cookies import Cookies
 from swarm.apps.crawler.web.fetcher import FetchSettings, open_fetcher
-from swarm.apps.crawler.web.own_request import RequestBuilder, read_options
+from swarm.apps.crawler.web.own_request import RequestBuilder
 from swarm.cli.base import run
 from swarm.cli.commands import cli
 from swarm.content.capture import TaskFailed
+from swarm.content.request_options import read_options
 from swarm.errors import MalformedInput
 from swarm.wire import RobotsAnswer
 

@@ -14,8 +14,8 @@ from http_message_signatures import InvalidSignature
 from harness.patience import TEST_TIMEOUT_S
 from harness.sites import ReceivedRequest, certificate, open_site, redirect, reply
 from swarm.apps.crawler.web.fetcher import FetchSettings, open_fetcher
-from swarm.apps.crawler.web.own_request import read_options
 from swarm.apps.crawler.web.signature import DIRECTORY_PATH, RequestSigner, base64url, is_proven, thumbprint
+from swarm.content.request_options import read_options
 from swarm.wire import RequestOptions, RobotsAnswer
 from tests.signed import check_request
 
