@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import base64
-import codecs
 from pathlib import Path
 from typing import Final
 
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import read_private
+from swarm.system.text.decoding import decode_text
 
 _FORMAT_HINT: Final = "write Kubo's AuthSecret on one line: bearer:TOKEN or basic:USER:PASSWORD"
 
@@ -22,11 +22,7 @@ def read_authorization(path: Path) -> str:
     body = read_private(path.resolve()) if path.is_file() else None  # mounted secrets are often symbolic links
     if body is None:
         raise ConfigurationError(f"--ipfs-auth-file: {path} is not a file", hint=_FORMAT_HINT)
-    encoding = "utf-16" if body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    try:
-        secret = body.decode(encoding).strip()
-    except UnicodeDecodeError:
-        raise ConfigurationError(f"--ipfs-auth-file: {path} is not a UTF-8 text file") from None
+    secret = decode_text(body).strip()
     if secret.isprintable():
         match secret.split(":", 1):
             case [token] | ["bearer", token] if token:

@@ -5,7 +5,6 @@ Values can be read from a file with ``@FILE``, because other users of the machin
 
 from __future__ import annotations
 
-import codecs
 import functools
 import re
 import time
@@ -22,6 +21,7 @@ from swarm.client.jobs.limits import check_limit
 from swarm.client.jobs.option_types import Part
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.system.net.urls import host_of, with_scheme
+from swarm.system.text.decoding import decode_text
 from swarm.wire import RequestOptions
 from swarm.wire.fetching import MAX_BODY_BYTES
 
@@ -258,9 +258,7 @@ def _read_lines(option: str, text: str) -> list[str]:
     """Return an option's value, or the file's lines for ``@FILE``."""
     if not text.startswith("@"):
         return [text]
-    data = _read_value(option, text)
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    return data.decode(encoding, "replace").removesuffix("\x1a").splitlines()
+    return decode_text(_read_value(option, text)).splitlines()
 
 
 def _read_value(option: str, text: str) -> bytes:

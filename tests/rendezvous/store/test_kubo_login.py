@@ -27,7 +27,7 @@ def test_auth_secret_becomes_a_header(tmp_path: Path, body: bytes, header: str) 
     assert read_authorization(tmp_path / "link") == header
 
 
-@pytest.mark.parametrize("body", [b"", b"bearer:", b"root:hunter2", b"bearer:hunter2\nmore", b"hunter2\xff"])
+@pytest.mark.parametrize("body", [b"", b"bearer:", b"root:hunter2", b"bearer:hunter2\nmore", b"hunter2\x01"])
 def test_invalid_file_is_rejected_without_its_content(tmp_path: Path, body: bytes) -> None:
     write_private(tmp_path / "auth", body)
     with pytest.raises(ConfigurationError, match="--ipfs-auth-file") as caught:

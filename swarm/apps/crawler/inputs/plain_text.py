@@ -1,8 +1,4 @@
-"""Encoding detection for user-supplied text files, and recognition of files that are not plain text.
-
-A byte order mark is trusted, UTF-16 is also recognized by its zero bytes, and valid UTF-8 is read as UTF-8. Any other
-encoding is guessed with Firefox's detector and reported as a guess.
-"""
+"""The opening of a URL list as text, and the recognition of files that are not plain text."""
 
 from __future__ import annotations
 
@@ -17,13 +13,10 @@ from typing import BinaryIO, Final, TextIO
 import attrs
 import webencodings
 
-from swarm.apps.crawler.web.encodings import guess_label
 from swarm.errors import ConfigurationError, MalformedInput
+from swarm.system.text.decoding import detect_encoding
 
 HEAD_BYTES: Final = 64 * 1024
-BLOCK_BYTES: Final = 1024 * 1024
-#: The share of zeros in even or odd positions that indicates UTF-16 rather than a stray zero byte.
-UTF16_ZEROS: Final = 0.4
 UNREADABLE: Final = "\N{REPLACEMENT CHARACTER}"
 
 BYTE_ORDER_MARKS: Final = (
@@ -193,30 +186,13 @@ def _detect_encoding(file: BinaryIO, head: bytes) -> tuple[str, bool]:
     for mark, name in BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return name, False
-    pairs = len(head) // 2
     if b"\x00" in head:
-        even, odd = head[::2].count(0), head[1::2].count(0)
-        if odd > UTF16_ZEROS * pairs and even < odd / 4:
-            return "utf-16-le", False
-        if even > UTF16_ZEROS * pairs and odd < even / 4:
-            return "utf-16-be", False
-        raise MalformedInput("binary data (it has zero bytes)", hint=_AS_TEXT)
-    decoder = codecs.getincrementaldecoder("utf-8")()
-    block = head
-    while block:
-        try:
-            decoder.decode(block)
-        except UnicodeDecodeError:
-            return _guess_encoding(block)
-        block = file.read(BLOCK_BYTES)
-    return "utf-8", False
-
-
-def _guess_encoding(block: bytes) -> tuple[str, bool]:
-    """Return the most likely encoding of bytes that are not valid UTF-8."""
-    text = block.decode("utf-8", "replace")
-    error_count = text.count(UNREADABLE)
-    if sum(not character.isascii() for character in text) > 3 * error_count:
-        return "utf-8", True  # with a few damaged characters
-    encoding = webencodings.lookup(guess_label(block, is_complete=True))
-    return (encoding.codec_info.name if encoding else "cp1252"), True
+        raise MalformedInput(
+            "binary data (it has zero bytes)", hint="save it as UTF-8 text, or add --encoding utf-16le"
+        )
+    sample = head
+    while sample and sample.isascii():
+        sample = file.read(HEAD_BYTES)
+    sample += file.read(HEAD_BYTES)  # the first other character may be at the very end
+    label = detect_encoding(sample, is_complete=not file.read(1))
+    return webencodings.lookup(label).codec_info.name, label != "utf-8"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import codecs
 import re
 import tomllib
 from pathlib import Path
 from typing import Any, Final
 
 from swarm.errors import ConfigurationError
+from swarm.system.text.decoding import decode_text
 
 MAX_BYTES: Final = 16_000_000
 #: Keys and list entries are counted by their punctuation. Each part of a dotted key is a key.
@@ -55,13 +55,7 @@ def _read_text(path: Path) -> str:
         data = file.read(MAX_BYTES + 1)
     if len(data) > MAX_BYTES:
         raise ConfigurationError(f"{path} is larger than {MAX_BYTES // 10**6} MB", hint=_LONG_LIST)
-    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as exc:
-        line = data.count(b"\n", 0, exc.start) + 1
-        raise ConfigurationError(f"{path}, line {line}: the text is not UTF-8", hint="save the file as UTF-8") from exc
-    return re.sub(r"\r+\n?", "\n", text).removesuffix("\x1a")
+    return re.sub(r"\r+\n?", "\n", decode_text(data))
 
 
 def _check_structure(structure: str, path: Path) -> None:

@@ -31,12 +31,13 @@ from swarm.apps.crawler.extract.errors import ExtractionError
 from swarm.apps.crawler.extract.mentions import mentions
 from swarm.apps.crawler.extract.page_data import PageData, next_pages
 from swarm.apps.crawler.extract.parse import is_found, open_page, open_response, records_of
-from swarm.apps.crawler.web.encodings import DetectorMissing, encoding_of
+from swarm.apps.crawler.web.encodings import encoding_of
 from swarm.content.losses import LossCode, LossLog
 from swarm.errors import MalformedInput
 from swarm.system.process.fast_import import import_lean
 from swarm.system.process.frames import encode_frame, read_frame
 from swarm.system.process.portable import confine_process, exit_after
+from swarm.system.text.decoding import DetectorMissing
 
 if TYPE_CHECKING:
     from swarm.apps.crawler.extract.html_tree import HtmlPage

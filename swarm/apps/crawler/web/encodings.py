@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from swarm.errors import ConfigurationError
+from swarm.system.text.decoding import guess_label
 
 _BYTE_ORDER_MARKS: Final = (
     (b"\xef\xbb\xbf", "utf-8"),
@@ -52,23 +52,6 @@ _NON_ASCII_TEXT: Final = re.compile(rb"[\x80-\xff][^<>]*")
 _ISO_2022_ESCAPE: Final = re.compile(rb"\x1b[$(]")
 #: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
 _WORD_BYTES: Final = 16
-
-
-class DetectorMissing(ConfigurationError):
-    """An encoding must be guessed, but the detector is not installed. Another would give different results."""
-
-
-def guess_label(sample: bytes, *, is_complete: bool) -> str:
-    """Return the label that Firefox's detector guesses for bytes that are not UTF-8."""
-    try:
-        from chardetng_py import EncodingDetector
-    except ImportError as exc:
-        raise DetectorMissing(
-            "detecting the encoding requires chardetng-py, which Python 3.14 lacks on Arm; reinstall with Python 3.13"
-        ) from exc
-    detector = EncodingDetector()
-    detector.feed(sample, last=is_complete)
-    return str(detector.guess(tld=None, allow_utf8=False))
 
 
 def python_name(label: str) -> str | None:

@@ -123,13 +123,13 @@ def test_json_beyond_a_limit_is_rejected(read: Read) -> None:
 
 
 @pytest.mark.parametrize("text", [A, f"{A}\r\n", f"n,url\r\n1,{A}\r\n", f'["{A}"]'])
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 def test_a_trailing_ctrl_z_is_ignored(read: Read, text: str, encoding: str) -> None:
     assert read(text.encode(encoding) + b"\x1a") == read(f"{text}\x1a".encode(encoding)) == read(text)
 
 
 def test_half_of_a_utf_16_character_is_not_ctrl_z(read: Read) -> None:
-    assert read(f"url,name\n{A},会".encode("utf-16-be")) == {A: [{"name": "会"}]}
+    assert read(f"\ufeffurl,name\n{A},会".encode("utf-16-be")) == {A: [{"name": "会"}]}
 
 
 def test_a_sheet_is_read_as_a_table(read: Read) -> None:

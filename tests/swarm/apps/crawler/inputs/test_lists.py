@@ -19,7 +19,7 @@ URLS = st.from_regex(
 WRAPPERS = st.sampled_from(
     ["{}", " {} ", '"{}"', '"{}",', "'{}'", "<{}>", "{},", "{};", "{} # a, comment", "{}\t#1", "- {}", "\u200b{}\u00a0"]
 )
-ENCODINGS = st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+ENCODINGS = st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 LINE_ENDS = st.sampled_from(["\n", "\r\n", "\r", "\n\n", "\r\n# https://comment.example/\r\n"])
 CELLS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]) | st.sampled_from('\n",;\t'), max_size=12)
 
