@@ -177,10 +177,7 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
 
     SIGINT or SIGTERM shuts it down gracefully. A second signal stops it immediately.
     """
-    from rendezvous.http_client import import_aiohttp
-
-    import_aiohttp()
-    import_lean("structlog", KECCAK_BACKEND, "rendezvous.root")
+    import_lean("aiohttp", "structlog", KECCAK_BACKEND, "rendezvous.root")
     from rendezvous.commands.display import RootDisplay
     from swarm.system.process.logs import configure, configure_screen
     from swarm.system.process.screen import open_screen

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import ssl
-import threading
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from swarm.system.net.certificates import trust_certificates
-from swarm.system.process.fast_import import import_lean
 
 if TYPE_CHECKING:
     import aiohttp
@@ -25,23 +22,3 @@ def open_session(
     else:
         connector = aiohttp.UnixConnector(socket_path, keepalive_timeout=keepalive_s)
     return aiohttp.ClientSession(timeout=timeout, connector=connector)
-
-
-def import_aiohttp() -> None:
-    """Import aiohttp without letting it parse the CA bundle twice, which takes a tenth of the root's start-up.
-
-    Its default TLS context may then trust nobody, so every client must use ``open_session``.
-    """
-    load_paths = ssl.SSLContext.set_default_verify_paths
-    importer = threading.get_ident()
-
-    def load_in_other_threads(context: ssl.SSLContext) -> None:
-        if threading.get_ident() != importer:
-            load_paths(context)
-
-    context_class: Any = ssl.SSLContext
-    context_class.set_default_verify_paths = load_in_other_threads
-    try:
-        import_lean("aiohttp")
-    finally:
-        context_class.set_default_verify_paths = load_paths

@@ -11,8 +11,7 @@ from harness.sites import certificate, open_site, reply
 
 PROGRAM = """
 import asyncio, sys
-from rendezvous.http_client import import_aiohttp, open_session
-import_aiohttp()
+from rendezvous.http_client import open_session
 import aiohttp
 
 async def get(url):

@@ -144,7 +144,4 @@ class _Root:
 
 
 def _import_root() -> None:
-    from rendezvous.http_client import import_aiohttp
-
-    import_aiohttp()
-    import_lean("structlog", KECCAK_BACKEND, "rendezvous.apps.programs.private_root")
+    import_lean("aiohttp", "structlog", KECCAK_BACKEND, "rendezvous.apps.programs.private_root")

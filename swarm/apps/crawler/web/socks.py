@@ -1,4 +1,7 @@
-"""SOCKS5 client handshake (RFC 1928), with username and password authentication (RFC 1929)."""
+"""SOCKS5 client handshake (RFC 1928), with username and password authentication (RFC 1929).
+
+It runs on a stream that the guard has already checked and connected, whereas ``python-socks`` opens its own.
+"""
 
 from __future__ import annotations
 
