@@ -67,13 +67,6 @@ def broken_text(view: JobView) -> str:
     return budget + (f"; repaired: {repaired}" if repaired else "") + (f"; broken fields: {fields}" if fields else "")
 
 
-def format_size(size_bytes: int | None) -> str | None:
-    """Format a size, as in ``16.2 MB``. Return None if it is unknown."""
-    from rich.filesize import decimal
-
-    return None if size_bytes is None else decimal(size_bytes)
-
-
 def format_advice(remedy: Remedy) -> str:
     """Word a remedy for the command line. In a swarm, only the operator can allow private addresses."""
     if is_logged_in() and any(isinstance(step, RemedyStep) and "allow-private" in step.options for step in remedy):

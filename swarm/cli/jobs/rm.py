@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, connect, expect_job, is_logged_in, print_notice
-from swarm.cli.output import format_size
 from swarm.cli.references import find_job
 from swarm.errors import ApiError, ConfigurationError
 from swarm.model import RefusalCode
 from swarm.system.process.command_line import Command, print_error
 from swarm.system.text.counts import number_of
+from swarm.system.text.sizes import format_bytes
 
 if TYPE_CHECKING:
     from swarm.client.client import Client
@@ -60,7 +60,8 @@ def _load_job(client: Client, job: str) -> JobView:
 
 
 def _describe(view: JobView) -> str:
-    details = (view.name, number_of(view.total, "task"), format_size(view.size_bytes))
+    size = None if view.size_bytes is None else format_bytes(view.size_bytes)
+    details = (view.name, number_of(view.total, "task"), size)
     return f"{view.id} ({', '.join(filter(None, details))})"
 
 

@@ -15,7 +15,7 @@ import msgspec
 from swarm.apps.crawler.reports.status import report_status
 from swarm.cli.base import as_json, connect, expect_job, explain_not_found, print_notice
 from swarm.cli.jobs import calls
-from swarm.cli.output import broken_text, counts_text, format_size, format_time, print_json, print_json_lines
+from swarm.cli.output import broken_text, counts_text, format_time, print_json, print_json_lines
 from swarm.cli.payments.costs import find_cost
 from swarm.cli.references import find_task, latest_job
 from swarm.cli.results.verdicts import print_verdict
@@ -32,6 +32,7 @@ from swarm.stored_text import split_traceback, states_delay
 from swarm.system.process.command_line import Command
 from swarm.system.text.durations import age
 from swarm.system.text.ids import shorten_address, shorten_id
+from swarm.system.text.sizes import format_bytes
 from swarm.system.text.terminal import fit
 from swarm.wire import EventView, JobView, TaskView
 from swarm.wire.summaries import CallSummary
@@ -108,7 +109,7 @@ def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]
         job.name,
         age(now - job.created_at),
         job.total,
-        format_size(job.size_bytes),
+        _format_size(job),
         *[job.cost and format_eth(job.cost.cost_wei)] * has_costs,
         status,
     )
@@ -172,7 +173,7 @@ def show(id_: str | None, as_json: bool) -> None:
         if job.cost is not None:
             pairs += [("cost", describe_cost(job.cost)), ("budget", describe_budget(job.cost))]
         pairs += [("wage", summary.wage_wei and f"{format_eth(summary.wage_wei)} per core-hour of finished calls")]
-        pairs += [("size", format_size(job.size_bytes)), ("run time", calls.describe_run_times(summary.run_times))]
+        pairs += [("size", _format_size(job)), ("run time", calls.describe_run_times(summary.run_times))]
         print_pairs([*pairs, *calls.describe_bundles(summary)])
         calls.print_summary(summary)
         print_verdict(report)
@@ -334,3 +335,7 @@ def _why_row(worker: Mapping[str, Any]) -> tuple[object, ...]:
     if delay_s and not states_delay(message, delay_s):
         message += f"; in {delay_s:.0f} s"
     return name, "no", f"{refusal.get('code')}: {message}"
+
+
+def _format_size(job: JobView) -> str | None:
+    return None if job.size_bytes is None else format_bytes(job.size_bytes)

@@ -12,7 +12,7 @@ import click
 
 from swarm.apps.crawler.outputs.spool import spool_directory
 from swarm.cli.base import expect_job, print_notice, print_warning
-from swarm.cli.output import counts_text, format_size
+from swarm.cli.output import counts_text
 from swarm.cli.results.archives import Source, ipfs_options, open_job, open_node, report_archive, report_gaps
 from swarm.cli.results.fields import print_warnings
 from swarm.cli.results.verdicts import print_budget_stop
@@ -22,6 +22,7 @@ from swarm.system.files.outfile import translate_write_errors
 from swarm.system.process.command_line import Command
 from swarm.system.text import shell
 from swarm.system.text.counts import number_of
+from swarm.system.text.sizes import format_bytes
 
 if TYPE_CHECKING:
     from swarm.apps.crawler.outputs.car.writer import WrittenArchive
@@ -60,7 +61,7 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
                 "\n  ".join([f"{source.name} may contain secrets or private pages:", *findings]),
                 hint="nothing was published; to publish it anyway, pass --allow-secrets",
             )
-        size = format_size(os.fstat(file.fileno()).st_size)
+        size = format_bytes(os.fstat(file.fileno()).st_size)
         contents = f"{number_of(archive.pages, 'page')}, {number_of(archive.rows, 'row')}, {size}"
         print_notice(f"job {archive.job.name or archive.job.id}: {counts_text(archive.job)}; {contents}")
         report_archive(archive)
