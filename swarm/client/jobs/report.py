@@ -48,7 +48,17 @@ class JobFinding(Response, frozen=True, kw_only=True):
     def describe(self, remedy: str | None = None) -> str:
         """Describe the finding in one line. The remedy is worded for the command line unless it is given."""
         remedy = format_remedy(self.remedy) if remedy is None else remedy
-        return self.message + (self.example and f", such as {self.example}") + (remedy and f"; {remedy}")
+        return describe_finding(self.message, self.example, remedy)
+
+
+def describe_finding(message: str, example: str, remedy: str) -> str:
+    """Join the parts of a finding, of which the last two may be empty."""
+    text = message
+    if example:
+        text += f", such as {example}"
+    if remedy:
+        text += f"; {remedy}"
+    return text
 
 
 class JobReport(Response, frozen=True, kw_only=True):

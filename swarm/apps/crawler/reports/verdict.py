@@ -12,7 +12,7 @@ from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.builder import read_report
 from swarm.apps.crawler.reports.decisions import ExitCode, exit_code
 from swarm.client.jobs.remedies import RemedyStep, format_flags, format_options, format_remedy
-from swarm.client.jobs.report import JobFinding, JobReport, Severity
+from swarm.client.jobs.report import JobFinding, JobReport, Severity, describe_finding
 from swarm.errors import BadRun, IncompleteRun, SwarmError
 
 if TYPE_CHECKING:
@@ -50,7 +50,7 @@ class Gap:
     is_failure: bool = False
 
     def __str__(self) -> str:
-        return self.cause + (self.example and f", such as {self.example}") + (self.remedy and f"; {self.remedy}")
+        return describe_finding(self.cause, self.example, self.remedy)
 
 
 @attrs.frozen
