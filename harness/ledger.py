@@ -14,6 +14,7 @@ from sqlalchemy import text
 from sqlalchemy.engine import Engine
 
 from harness.empty_ledger import write_empty_ledger
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.models.base import WorkerRef
@@ -127,7 +128,7 @@ class World:
         """Open the ledger, or reopen it after a simulated crash."""
         if not self._exists():
             write_empty_ledger(self.path)
-        self.core = LedgerCore(self.engine, rng=random.Random(7), settings=self.settings)
+        self.core = LedgerCore(self.engine, hooks=LEDGER_HOOKS, rng=random.Random(7), settings=self.settings)
         self.reader = LedgerReader(self.reading, settings=self.settings)
 
     @property

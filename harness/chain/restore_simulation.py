@@ -28,6 +28,7 @@ from harness.chain.simulation import ETHER, MAX_RECOVERY_STEPS, REWARDS, ROOT, S
 from harness.ledger import check_consistency, new_task
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.chain.outbox import SenderLost
 from rendezvous.chain.recovery import EventImporter, NonceChecker
 from rendezvous.commands.channel import payout_of
@@ -301,7 +302,9 @@ class RestoreSimulation(Simulation):
     def start_root(self) -> None:
         world = self.world
         world.core.close()
-        world.core = LedgerCore(world.engine, rng=random.Random(7), settings=world.settings, checks_nonce=True)
+        world.core = LedgerCore(
+            world.engine, hooks=LEDGER_HOOKS, rng=random.Random(7), settings=world.settings, checks_nonce=True
+        )
 
     def resume_after_loss(self) -> None:
         self.sender = self.follower = None

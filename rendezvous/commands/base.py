@@ -228,12 +228,13 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     Raises:
         ConfigurationError: An operation was rejected, or a restore has replaced the data directory.
     """
+    from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
     from rendezvous.directory import check_not_replaced
     from rendezvous.ledger.core import LedgerCore
 
     check_not_replaced(settings.data)
     with open_ledger_engine(settings) as engine:
-        core = LedgerCore(engine)
+        core = LedgerCore(engine, hooks=LEDGER_HOOKS)
         try:
             results = core.apply(ops, now=time.time()).results
         finally:

@@ -39,6 +39,7 @@ from rendezvous.ledger import (
 )
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
 from rendezvous.ledger.db.writer import open_writer
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
@@ -192,6 +193,7 @@ class LedgerCore:
     """A ledger's writer. It holds one connection until ``close``, and is not thread-safe.
 
     Args:
+        hooks: the applications' parts of the ledger.
         checks_nonce: hold back paid tasks after each new connection, until ``rollback.CheckNonce`` is applied.
 
     Attributes:
@@ -204,6 +206,7 @@ class LedgerCore:
         self,
         engine: LedgerEngine,
         *,
+        hooks: Sequence[LedgerHooks],
         rng: random.Random | None = None,
         settings: LedgerSettings | None = None,
         shared_limiter: SharedRateLimiter | None = None,
@@ -214,6 +217,7 @@ class LedgerCore:
         self.mark: timeline.Mark | None = None
         self.awaits_nonce_check = False
         self.announced_event = 0
+        self._hooks: Final = hooks
         self._checks_nonce: Final = checks_nonce
         #: True until this connection has committed, and the time at which it last started a segment.
         self._is_new_connection = True

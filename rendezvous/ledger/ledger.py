@@ -37,6 +37,7 @@ from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.sqlite import BUSY_TIMEOUT_MS
 from rendezvous.ledger.disk import LedgerDisk
 from rendezvous.ledger.histogram import COMMIT_BOUNDS_S, Histogram
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.jobs.deletion import DeleteJob, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.base import Answer, Operation
 from rendezvous.ledger.models.ops import (
@@ -534,6 +535,7 @@ async def open_ledger(
     location: str,
     settings: LedgerSettings | None = None,
     *,
+    hooks: Sequence[LedgerHooks],
     clock: Callable[[], float] | None = None,
     rng: random.Random | None = None,
     busy_timeout_ms: int = BUSY_TIMEOUT_MS,
@@ -549,6 +551,7 @@ async def open_ledger(
     Args:
         location: a SQLAlchemy URL, or the path of a SQLite file.
         settings: the ledger's settings.
+        hooks: the applications' parts of the ledger.
         clock: returns the ledger time in Unix seconds. Defaults to a ``LedgerClock`` that follows the wall clock.
         rng: the source of jitter.
         busy_timeout_ms: how long a statement waits for another process's lock on the database.
@@ -582,6 +585,7 @@ async def open_ledger(
         ledger = Ledger(
             LedgerCore(
                 engine,
+                hooks=hooks,
                 rng=rng,
                 settings=settings,
                 shared_limiter=shared_limiter,

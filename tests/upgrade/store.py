@@ -71,6 +71,7 @@ from rendezvous.policy.pauses import Scope
 from swarm.blocks import BlockStore
 from swarm.content.cid import raw_cid
 
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.directory import open_directory
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings
@@ -396,7 +397,7 @@ async def store(directory: Path, tasks: int, location: str | None) -> None:
     clock = Clock()
     with open_directory(directory, name="stored") as root:
         blocks = BlockStore(root.blocks, max_bytes=None)
-        async with open_ledger(location or root.ledger_url, settings, clock=clock) as ledger:
+        async with open_ledger(location or root.ledger_url, settings, hooks=LEDGER_HOOKS, clock=clock) as ledger:
             builder = Store(ledger, blocks, clock, random.Random(tasks))
             await builder.accounts()
             for step in _steps(builder, counts):

@@ -15,6 +15,7 @@ import pytest_asyncio
 from harness.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
 from harness.chain.pay_world import ALICE, REWARD, WorldLedger
 from harness.ledger import World
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.chain.reconcile import AUDIT_OVERDUE_S, ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger
@@ -74,7 +75,9 @@ class Root:
 
 @pytest_asyncio.fixture(params=[False, True], ids=["blocks", "finalized"])
 async def root(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Root]:
-    async with open_ledger(str(tmp_path / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT)) as ledger:
+    async with open_ledger(
+        str(tmp_path / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT), hooks=LEDGER_HOOKS
+    ) as ledger:
         root = Root(ledger, finalized_tag=request.param)
         await root.run(1)
         yield root

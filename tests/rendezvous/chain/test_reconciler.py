@@ -21,6 +21,7 @@ from harness.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from harness.ledger import NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.hardhat import Chain, Hardhat
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner, open_signer
 from rendezvous.chain.reconcile import ChainSettings, Reconciler, open_reconciler
@@ -46,7 +47,9 @@ async def fake_reconciler(directory: Path, **settings: Any) -> AsyncIterator[tup
     """Open a reconciler on an in-memory chain."""
     chain = FakeChain(random.Random(1))
     chain.give(ROOT, 10**21)
-    async with open_ledger(str(directory / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT)) as ledger:
+    async with open_ledger(
+        str(directory / "l.sqlite"), LedgerSettings(host_rate_per_s=0, payer=ROOT), hooks=LEDGER_HOOKS
+    ) as ledger:
         overrides = {"rules": OutboxRules(finality_blocks=1, linger_s=0.0), "poll_s": 0.01, **settings}
         section = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root", **overrides)
         yield chain, ledger, Reconciler(ledger, chain, signer_of("root"), section, chain_id=CHAIN_ID)
@@ -197,7 +200,7 @@ async def test_audit_detects_foreign_use_of_key(tmp_path: Path) -> None:
 
 
 async def test_reconciler_reports_and_validates_its_chain(hardhat: Hardhat, chain: Chain, tmp_path: Path) -> None:
-    async with open_ledger(str(tmp_path / "l.sqlite")) as ledger:
+    async with open_ledger(str(tmp_path / "l.sqlite"), hooks=LEDGER_HOOKS) as ledger:
         good = ChainSettings(url=hardhat.url, contract=chain.contract, holder="root")
         async with open_reconciler(ledger, chain.signer, good) as reconciler:
             ethereum = reconciler.ethereum

@@ -12,6 +12,7 @@ from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, 
 from harness.chain.pay_world import ALICE, REWARD
 from harness.ledger import NOOP, new_task
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.cluster.roles import LeaderRole
@@ -37,7 +38,7 @@ class Root:
 
     async def open(self, location: str, chain: FakeChain) -> None:
         settings = LedgerSettings(host_rate_per_s=0, payer=ROOT)
-        self.ledger = await self.stack.enter_async_context(open_ledger(location, settings))
+        self.ledger = await self.stack.enter_async_context(open_ledger(location, settings, hooks=LEDGER_HOOKS))
         section = ChainSettings(
             url="http://127.0.0.1:1",
             contract=CONTRACT,

@@ -16,6 +16,7 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
 from harness.services.postgres import Postgres
 from harness.tied import tied
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed
@@ -181,7 +182,7 @@ def test_locked_database_is_unavailable_and_recovers(tmp_path: Path) -> None:
     path = tmp_path / "ledger.sqlite"
     engine = open_engine(str(path), busy_timeout_ms=10)
     migrate(engine)
-    core = LedgerCore(engine, settings=FAST)
+    core = LedgerCore(engine, hooks=LEDGER_HOOKS, settings=FAST)
     other = sqlite3.connect(path, isolation_level=None)
     other.execute("BEGIN IMMEDIATE")
     op = submission("job", new_task())
@@ -199,7 +200,7 @@ def test_locked_database_is_unavailable_and_recovers(tmp_path: Path) -> None:
 def test_writes_by_another_process_are_visible(world: World) -> None:
     """No cached state may hide a write by the operator's CLI or by another root."""
     task = world.submit_one()
-    second = LedgerCore(world.engine, settings=FAST)
+    second = LedgerCore(world.engine, hooks=LEDGER_HOOKS, settings=FAST)
     (put, poll) = second.apply(
         [
             PutKey(digest=b"d", role=Role.OPERATOR, owner="operator"),
@@ -295,7 +296,7 @@ def test_writer_reconnects_after_its_session_is_terminated(server_world: World) 
 def test_frozen_root_loses_the_write_lock(server_world: World) -> None:
     world = server_world
     world.submit_one()
-    frozen = LedgerCore(world.engine, settings=FAST)
+    frozen = LedgerCore(world.engine, hooks=LEDGER_HOOKS, settings=FAST)
     frozen.acquire_write_lock()
     frozen._connection.run(Sql("SET idle_in_transaction_session_timeout = '200ms'"))
     (lease,) = world.claim(ALICE)  # waits until the frozen root loses the lock
@@ -311,7 +312,7 @@ def test_concurrent_roots_never_grant_a_task_twice(server_world: World) -> None:
     granted: list[list[LeaseRef]] = [[], []]
 
     def claim(root: int) -> None:
-        core = LedgerCore(world.engine, settings=FAST)
+        core = LedgerCore(world.engine, hooks=LEDGER_HOOKS, settings=FAST)
         while True:
             op = ProcessPoll(worker=(ALICE, BOB)[root], boot="boot-boot", facts=NOOP, want=3, partial=True)
             (result,) = core.apply([op], now=world.now).results
@@ -334,7 +335,7 @@ def test_concurrent_roots_never_grant_a_task_twice(server_world: World) -> None:
 def test_result_is_accepted_by_a_different_root(server_world: World) -> None:
     world = server_world
     world.submit(new_task(), new_task())
-    second = LedgerCore(world.engine, settings=FAST)
+    second = LedgerCore(world.engine, hooks=LEDGER_HOOKS, settings=FAST)
     (result,) = second.apply(
         [ProcessPoll(worker=ALICE, boot="boot-of-alice-instance", facts=NOOP, want=1)], now=world.now
     ).results

@@ -15,6 +15,7 @@ from structlog.testing import capture_logs
 
 from harness.ledger import ALICE, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger import admin
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.ledger import Ledger, open_ledger
@@ -58,7 +59,7 @@ def poll(worker: WorkerRef = ALICE, **changes: Any) -> ProcessPoll:
 async def opened(location: Path | str, **options: Any) -> AsyncIterator[Ledger]:
     async with (
         asyncio.timeout(TEST_TIMEOUT_S),
-        open_ledger(str(location), options.pop("settings", FAST), **options) as ledger,
+        open_ledger(str(location), options.pop("settings", FAST), hooks=LEDGER_HOOKS, **options) as ledger,
     ):
         yield ledger
 

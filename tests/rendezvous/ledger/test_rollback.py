@@ -9,6 +9,7 @@ import attrs
 import pytest
 
 from harness.ledger import ALICE, BOB, FAST, World, check_consistency, new_task
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.migrate import copy_sqlite
@@ -31,7 +32,7 @@ class Root(World):
 
     def open(self) -> None:
         super().open()
-        self.core = LedgerCore(self.engine, settings=self.settings, checks_nonce=True)
+        self.core = LedgerCore(self.engine, hooks=LEDGER_HOOKS, settings=self.settings, checks_nonce=True)
 
     def restart(self) -> None:
         self.close()

@@ -21,6 +21,7 @@ from harness.preloaded import run
 from harness.services.redis_server import RedisServer, running_redis
 from rendezvous.alerts.watch import INTAKE_DEAD, INTAKE_STALLED
 from rendezvous.api.metrics import Metrics
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.state.storage_limits import SetStorageLimit
@@ -158,7 +159,7 @@ async def test_two_intakes_can_share_a_queue(server: RedisServer, queue: RedisQu
     server.client.lpush(queue.name, *(["https://a.test/"] * 600))
     location = f"{server.url}?queue={queue.name}&dedupe=off"
     async with (
-        open_ledger(str(tmp_path / "ledger.db")) as ledger,
+        open_ledger(str(tmp_path / "ledger.db"), hooks=LEDGER_HOOKS) as ledger,
         open_intakes((location, location), ledger, Metrics(), network_id="one", paid=False) as intakes,
     ):
         assert len({intake.job for intake in intakes}) == 1
@@ -177,7 +178,7 @@ async def test_messages_stay_queued_while_ledger_is_locked(
     server.client.lpush(queue.name, *(f"https://h{number}.test/" for number in range(5)))
     database = tmp_path / "ledger.db"
     async with (
-        open_ledger(str(database), busy_timeout_ms=50) as ledger,
+        open_ledger(str(database), hooks=LEDGER_HOOKS, busy_timeout_ms=50) as ledger,
         open_intakes((f"{server.url}?queue={queue.name}",), ledger, Metrics(), network_id="one", paid=False) as (
             intake,
         ),

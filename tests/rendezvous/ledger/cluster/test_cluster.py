@@ -17,6 +17,7 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.postgres import Postgres, postgres_cluster
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.registry import live_roots
 from rendezvous.ledger.cluster.roles import LeaderRole, RootInfo, SingleRoot
@@ -43,7 +44,7 @@ def root_info(name: str, **changes: Any) -> RootInfo:
 
 @asynccontextmanager
 async def opened(location: str, name: str | None = None, **options: Any) -> AsyncIterator[Ledger]:
-    async with asyncio.timeout(TEST_TIMEOUT_S), open_ledger(location, FAST, **options) as ledger:
+    async with asyncio.timeout(TEST_TIMEOUT_S), open_ledger(location, FAST, hooks=LEDGER_HOOKS, **options) as ledger:
         if name is not None:
             await asyncio.to_thread(ledger.cluster.join, root_info(name))
         yield ledger

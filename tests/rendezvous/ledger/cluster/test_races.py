@@ -15,6 +15,7 @@ import uuid_utils
 from sqlalchemy import text
 
 from harness.ledger import ALICE, BOB, CAROL, CID, START, World, check_consistency, facts, new_task
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.models.admin_ops import (
     Admit,
@@ -91,7 +92,9 @@ class Race:
 
     def _run_root(self, number: int) -> None:
         rng = random.Random(number)
-        core = LedgerCore(self.world.engine, rng=random.Random(number), settings=self.world.settings)
+        core = LedgerCore(
+            self.world.engine, hooks=LEDGER_HOOKS, rng=random.Random(number), settings=self.world.settings
+        )
         held: dict[WorkerRef, dict[str, int]] = defaultdict(dict)
         for _ in range(GROUPS):
             ops = [self._random_operation(rng, held, number) for _ in range(rng.randint(1, 4))]

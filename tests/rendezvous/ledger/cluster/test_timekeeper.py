@@ -12,6 +12,7 @@ import sqlalchemy as sa
 from harness.ledger import ALICE, FAST, World, check_consistency, new_task
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.clock import ALERT_S, check_clock
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.cluster import stored_times
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.timekeeper import (
@@ -60,7 +61,7 @@ class Root(World):
         super().open()
         self.clock = LedgerClock(wall=self.machine.wall(), steady_s=lambda: self.machine.now)
         self.timekeeper = Timekeeper(self.clock, last_timestamp=self.reader.last_timestamp(), wall=self.machine.wall)
-        self.core = LedgerCore(self.engine, settings=self.settings, timekeeper=self.timekeeper)
+        self.core = LedgerCore(self.engine, hooks=LEDGER_HOOKS, settings=self.settings, timekeeper=self.timekeeper)
         self.tick(0.0)
 
     def tick(self, seconds: float = 1.0) -> None:
@@ -222,7 +223,7 @@ async def test_ledger_that_an_older_release_left_ahead_returns_to_the_wall_clock
     world = World(database)
     world.now = time.time() + 30 * DAY_S
     task = world.submit_one(expires_in_s=HOUR_S)
-    async with open_ledger(database, FAST) as ledger:
+    async with open_ledger(database, FAST, hooks=LEDGER_HOOKS) as ledger:
         await ledger.call(Probe())
         assert ledger.now() == pytest.approx(time.time(), abs=HOUR_S)
         assert ledger.last_jump is not None

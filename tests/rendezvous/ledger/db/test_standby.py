@@ -27,6 +27,7 @@ from harness.services.postgres import Postgres, find_binary, postgres_cluster, r
 from harness.tied import tied
 from rendezvous.alerts import watch
 from rendezvous.api.dispatch.vouchers import Vouchers
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.cli import run
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.db.errors import name_of
@@ -200,7 +201,7 @@ async def test_voucher_is_not_signed_for_an_unreplicated_result(server: Postgres
         (lease,) = other_root.claim(alice)
         funds = ChannelSeen(payee=alice.address, locked_wei=10, settled_wei=0)
         other_root.apply(SeeChannels(payer=payer, number=1, seen=(funds,)))
-        async with open_ledger(url, settings, clock=lambda: other_root.now) as ledger:
+        async with open_ledger(url, settings, hooks=LEDGER_HOOKS, clock=lambda: other_root.now) as ledger:
             vouchers = Vouchers(ledger, signer_of("root"), ethereum)
             with missing_standby(server):
                 report = asyncio.create_task(asyncio.to_thread(other_root.complete, alice, lease))

@@ -15,6 +15,7 @@ from sqlalchemy.engine import Engine
 import rendezvous.ledger
 from harness.ledger import ALICE, BOB, FAST, NOOP, World, new_task
 from harness.services.postgres import Postgres
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed
@@ -154,7 +155,7 @@ def test_lease_duration_reflects_other_roots_samples(postgres: Postgres) -> None
     """The lease duration is cached for only ten seconds."""
     url = postgres.new_database()
     world = World(url)
-    other = LedgerCore(world.engine, settings=FAST)
+    other = LedgerCore(world.engine, hooks=LEDGER_HOOKS, settings=FAST)
 
     def lease_s() -> float:
         world.submit_one()

@@ -14,6 +14,7 @@ from harness.api import running_api
 from harness.free_port import free_port
 from harness.ledger import ALICE, BOB, NOOP, World, new_task
 from harness.services.redis_server import RedisServer, running_redis
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import ProcessPoll, Submit
@@ -74,6 +75,7 @@ def shared(tmp_path: Path) -> Iterator[Shared]:
     world.core.close()
     world.core = LedgerCore(
         world.engine,
+        hooks=LEDGER_HOOKS,
         rng=random.Random(7),
         settings=RATE_LIMITED,
         shared_limiter=SharedRateLimiter(limiter, where="redis://shared:6379", clock=clock),
@@ -125,7 +127,10 @@ def test_unlimited_hosts_skip_the_shared_limiter(tmp_path: Path) -> None:
     world, limiter = World(tmp_path / "ledger.db"), FakeLimiter()
     world.core.close()
     world.core = LedgerCore(
-        world.engine, settings=world.settings, shared_limiter=SharedRateLimiter(limiter, where="redis://x")
+        world.engine,
+        hooks=LEDGER_HOOKS,
+        settings=world.settings,
+        shared_limiter=SharedRateLimiter(limiter, where="redis://x"),
     )
     world.submit_one()
     assert len(world.claim(ALICE)) == 1
@@ -164,8 +169,10 @@ async def test_two_swarms_and_a_crawler_share_one_limit(server: RedisServer, tmp
     async with (
         open_shared_rate_limiter(location) as one_limiter,
         open_shared_rate_limiter(location) as other_limiter,
-        open_ledger(str(tmp_path / "one.db"), RATE_LIMITED, shared_limiter=one_limiter) as one,
-        open_ledger(str(tmp_path / "other.db"), RATE_LIMITED, shared_limiter=other_limiter) as other,
+        open_ledger(str(tmp_path / "one.db"), RATE_LIMITED, hooks=LEDGER_HOOKS, shared_limiter=one_limiter) as one,
+        open_ledger(
+            str(tmp_path / "other.db"), RATE_LIMITED, hooks=LEDGER_HOOKS, shared_limiter=other_limiter
+        ) as other,
     ):
         granted = []
         started_at = time.monotonic()
@@ -215,7 +222,9 @@ async def test_frozen_redis_blocks_the_ledger_only_until_the_timeout(tmp_path: P
     with running_redis(tmp_path / "redis") as redis:
         async with (
             open_shared_rate_limiter(redis.url) as limiter,
-            open_ledger(str(tmp_path / "ledger.db"), RATE_LIMITED, shared_limiter=limiter) as ledger,
+            open_ledger(
+                str(tmp_path / "ledger.db"), RATE_LIMITED, hooks=LEDGER_HOOKS, shared_limiter=limiter
+            ) as ledger,
         ):
             submission = Submit(
                 owner="owner", job="0" * 36, job_named=False, name=None, tasks=(new_task(), new_task(host="b.test"))

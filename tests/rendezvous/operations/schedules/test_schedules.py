@@ -16,6 +16,7 @@ from harness.api import ApiHarness, running_api
 from harness.empty_ledger import write_empty_ledger
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts.board import Alerts
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.jobs.schedules import AddSchedule
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey, Revoke
@@ -132,7 +133,7 @@ class Clock:
 @asynccontextmanager
 async def root(location: str, clock: Clock) -> AsyncIterator[tuple[Ledger, Scheduler]]:
     """Open a ledger with a scheduler that the test drives."""
-    async with open_ledger(location, clock=clock) as ledger:
+    async with open_ledger(location, hooks=LEDGER_HOOKS, clock=clock) as ledger:
         yield ledger, Scheduler(ledger, Alerts(wall=clock), asyncio.Event(), paid=False)
 
 

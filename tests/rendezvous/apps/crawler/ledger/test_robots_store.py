@@ -6,6 +6,7 @@ from harness.ledger import ALICE
 from harness.sites import open_site, reply
 from rendezvous.apps.crawler.ledger.robots import RETENTION_S
 from rendezvous.apps.crawler.robots.store import RobotsStore
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.ledger import open_ledger
 from tests.rendezvous.apps.crawler.robots.test_cache import DAY_S, RULES, Clock, cache, rules_of
 
@@ -13,7 +14,7 @@ from tests.rendezvous.apps.crawler.robots.test_cache import DAY_S, RULES, Clock,
 async def test_stored_rules_are_shared_until_they_expire_or_the_root_restarts(database: str) -> None:
     clock = Clock()
     with open_site({"/robots.txt": reply(RULES)}) as site, open_site({}) as other:
-        async with open_ledger(database, clock=clock) as ledger:
+        async with open_ledger(database, hooks=LEDGER_HOOKS, clock=clock) as ledger:
             store = RobotsStore(ledger)
             root, second_root = cache(clock, store=store, max_origins=1), cache(clock, store=RobotsStore(ledger))
             fetched = await rules_of(root, site.url)

@@ -1,0 +1,73 @@
+"""The interface through which an application takes part in the ledger's transactions.
+
+Hooks run on the writer's thread, and what they write commits with the operation that caused it. A transaction may be
+rolled back and repeated, so a hook must change nothing except through ``tx``.
+
+The tables belong to the ledger, which migrates, backs up, exports and deletes their rows without any hook.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, Protocol, TypeVar
+
+from rendezvous.ledger.db.writer import Writer
+from rendezvous.ledger.models.ops import Follow
+from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.state.transaction import Transaction
+from swarm.model import TaskId
+from swarm.wire import TaskBody
+
+_Op = TypeVar("_Op")
+_Page = TypeVar("_Page")
+
+#: Applies a group's operations of one type, and returns their results in order.
+Handler = Callable[[Transaction, Sequence[Any]], Sequence[Any]]
+#: The handler for each type of operation, in execution order.
+Handlers = Mapping[type, Handler]
+
+
+def one_by_one(handle: Callable[[Transaction, _Op], object]) -> Handler:
+    """Make a handler from a function that applies a single operation."""
+    return lambda tx, batch: [handle(tx, op) for op in batch]
+
+
+class LinkFollower(Protocol[_Page]):
+    """The part of an application that turns the links of a result into further tasks."""
+
+    def prepare(self, db: Writer, follows: Sequence[Follow]) -> list[_Page]:
+        """Do the slow work for each operation. This may run before the write lock is taken, so it must not write."""
+
+    def follow(self, tx: Transaction, pages: Sequence[_Page]) -> list[TaskId | None]:
+        """Queue the prepared links before any operation of the group runs, and return the result of each ``Follow``."""
+
+
+class LedgerHooks:
+    """An application's part of the ledger. Every method does nothing by default.
+
+    Attributes:
+        link_follower: the follower of links. Only one application may have one.
+    """
+
+    link_follower: LinkFollower[Any] | None = None
+
+    def load_handlers(self) -> Handlers:
+        """Return the handlers of the application's operations. They run after submissions and before polls.
+
+        The ledger calls this when it meets an unknown operation, so slow imports belong here.
+        """
+        return {}
+
+    def prefetch_grants(self, tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> None:
+        """Read what ``extend_grant`` needs for these tasks and their stored bodies, in few queries."""
+
+    def extend_grant(self, tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
+        """Return a granted task as its worker should receive it."""
+        return task
+
+    def sweep(self, tx: Transaction) -> bool:
+        """Do one batch of periodic work, and return True if more is due. This runs about once per second."""
+        return False
+
+    def before_commit(self, tx: Transaction) -> None:
+        """React to ``tx.events``, which has the transitions of all the group's operations."""
