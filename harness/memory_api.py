@@ -33,7 +33,9 @@ from swarm.protocol.poll import (
     Renewed,
     WakeUpPush,
 )
+from swarm.protocol.statements import Statement, StatementRequest
 from swarm.wire import ErrorBody, Settings, SwarmSettings, TaskBody
+from swarm.wire.jobs import DeletedJobs
 
 
 @attrs.define(kw_only=True)
@@ -88,6 +90,7 @@ class MemoryApi:
     def __init__(self, *, clock: Callable[[], float], lease_s: float = 60.0, ipfs: MemoryIpfs | None = None) -> None:
         self.url, self.key_id = "http://memory", "memory"
         self.sessions = 1
+        self.foreign_url: str | None = None
         self.down = False
         self.lose_answers = 0
         self.refuse: ErrorBody | None = None
@@ -120,6 +123,15 @@ class MemoryApi:
     def connected(self) -> bool:
         """True unless ``down`` is set."""
         return not self.down
+
+    async def reserve_space(self, task: str, size_bytes: int) -> bool | None:
+        return True
+
+    async def list_deleted_jobs(self, cursor: int) -> DeletedJobs:
+        return DeletedJobs(jobs=(), cursor=cursor)
+
+    async def send_statement(self, page: Statement) -> StatementRequest:
+        return StatementRequest(after_fence=None)
 
     # Test controls
 

@@ -42,7 +42,8 @@ PRELOADED_MODULES: Final = (
         "rendezvous.peer.thread",
         "swarm.worker.start",
         "swarm.peer.node",
-        "swarm.apps.crawler.executors.scrape",
+        "swarm.apps.crawler.worker.application",
+        "swarm.apps.functions.worker.application",
     ),
     # The programs import these on demand.
     *("rendezvous.dashboard.app", "rendezvous.commands.operate", "rendezvous.peer.announce"),

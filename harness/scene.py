@@ -379,9 +379,15 @@ class Scene:
         netns: Namespace | None = None,
         env: Mapping[str, str] | None = None,
         wait: bool = True,
+        applications: Sequence[str] | None = None,
     ) -> Worker:
-        """Start a worker and, by default, wait until the root lists it."""
+        """Start a worker and, by default, wait until the root lists it.
+
+        ``applications`` replaces the table with any classes, each named as ``module:Class``.
+        """
         worker = Worker(self, root, options, name=name, link=link or root.join_link, netns=netns, env=env)
+        if applications is not None:
+            worker.program = [sys.executable, "-m", "harness.custom_worker", ",".join(applications)]
         worker.start()
         if wait:
             worker.wait_listed()
@@ -501,10 +507,11 @@ class Worker:
         self.netns = netns
         self.env = env
         self.data = scene.directory / f"worker-{name}"
+        self.program = ["swarm-worker"]
         self.process: ChildProcess
 
     def argv(self) -> list[str]:
-        return ["swarm-worker", self.link, "--data", str(self.data), *_default_mdns_off(self.options)]
+        return [*self.program, self.link, "--data", str(self.data), *_default_mdns_off(self.options)]
 
     def start(self) -> None:
         self.process = self.scene.start(self.name, self.argv(), netns=self.netns, env=self.env)

@@ -75,7 +75,6 @@ _SHARED_MODULES: Final = (
     "swarm.protocol.inputs",
     "swarm.protocol.poll",
     "swarm.ipfs.blocks",
-    "swarm.apps.crawler.web.robots_file",
     "urllib.request",
     KECCAK_BACKEND,
 )

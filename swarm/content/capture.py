@@ -6,7 +6,8 @@ They are defined here because the downloader raises the exceptions too. Executor
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+import math
+from typing import TYPE_CHECKING, Final, Protocol
 
 import attrs
 
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 
 #: The failure reason that a worker reports for ``MissingAddressFamily``.
 NO_ROUTE: Final = "no_route"
+#: ``Retry-After`` is honoured up to one day. Beyond that, the root's own backoff applies.
+MAX_RETRY_AFTER_S: Final = 86_400.0
 
 
 class TaskFailed(Exception):
@@ -84,6 +87,25 @@ class TaskDeclined(TaskDeferred):
     def __init__(self, detail: str, *, is_temporary: bool = False) -> None:
         super().__init__(detail, retry_after_s=0.0)
         self.is_temporary = is_temporary
+
+
+class KindLost(TaskDeferred):
+    """This worker can no longer run tasks of this kind, and stops offering it."""
+
+
+def clamp_retry_after(wait_s: float) -> float | None:
+    """Clamp a requested delay to the allowed range. Return None if it is not finite."""
+    return min(max(wait_s, 0.0), MAX_RETRY_AFTER_S) if math.isfinite(wait_s) else None
+
+
+class BodyWriter(Protocol):
+    """The destination of a body that is too large to keep in memory."""
+
+    async def write(self, data: bytes) -> None:
+        """Store the next piece."""
+
+    async def finish(self) -> ContentRef:
+        """Return the reference to the whole body."""
 
 
 @attrs.frozen(kw_only=True)

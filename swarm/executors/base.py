@@ -9,21 +9,15 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import attrs
 import trio
 
-from swarm.apps.crawler.web.response import BodyWriter
-from swarm.content.capture import Capture, TaskDeferred, TaskFailed
+from swarm.content.capture import BodyWriter, Capture, TaskDeferred, TaskFailed
 from swarm.content.losses import LossLog
 from swarm.content.manifest import ContentRef, UrlOutcome
-from swarm.wire import RequestOptions, TaskBody
-
-if TYPE_CHECKING:
-    from swarm.apps.crawler.browser.model import RenderedPage
-    from swarm.apps.crawler.executors.adaptive import AdaptivePolicy
-    from swarm.apps.crawler.parsing.parser import Parser
+from swarm.wire import TaskBody
 
 __all__ = ["Capture", "Execution", "Executor", "TaskDeferred", "TaskFailed", "Tools"]
 
@@ -64,27 +58,6 @@ class NegotiatingFetch:
 
 
 @attrs.frozen(kw_only=True)
-class Renderer:
-    """A task's access to the browser. Use it through ``swarm.apps.crawler.executors.render.read_page``.
-
-    Args:
-        render: Renders a response, given ``RenderOptions`` and the keyword argument ``request``.
-        policy: Decides which pages need the browser in a job with ``render: auto``.
-        parser: The parser pool, for the policy's comparisons.
-        job: The ID of the task's job.
-        request: The options for the requests that a page makes.
-        in_session: Calls a function that renders a page, and calls it again if the job's login had expired.
-    """
-
-    render: Callable[..., Awaitable[RenderedPage]]
-    policy: AdaptivePolicy
-    parser: Parser
-    job: str
-    request: RequestOptions
-    in_session: Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]] = lambda read: read()
-
-
-@attrs.frozen(kw_only=True)
 class Tools:
     """The services available to an executor.
 
@@ -116,12 +89,12 @@ class Tools:
     fetch: Callable[[str], Awaitable[Capture]]
     store: Callable[[bytes], Awaitable[ContentRef]]
     worker: str
-    parser: Parser | None = None
+    parser: Any = None
     sitemaps: Callable[[str], Awaitable[tuple[str, ...]]] | None = None
     refetch: Callable[[str, Conditions], Awaitable[Capture]] | None = None
     store_all: Callable[..., Awaitable[Sequence[ContentRef]]] = attrs.field()
     download: Callable[..., Awaitable[Capture]] | None = None
-    renderer: Renderer | None = None
+    renderer: Any = None
     open_writer: Callable[[], BodyWriter] | None = None
     open_input: OpenInput = reject_input
     losses: LossLog = attrs.field(factory=LossLog, eq=False)

@@ -11,7 +11,6 @@ import trio
 
 from swarm.executors.base import Execution, Executor, TaskFailed, Tools
 from swarm.executors.plugin_results import StoredContent
-from swarm.executors.registry import is_built_in
 from swarm.executors.tracebacks import describe_exception
 from swarm.model import Reason
 from swarm.system.process.exception_groups import leaf_exceptions
@@ -50,11 +49,12 @@ PLUGIN: Final = Family(is_plugin=True)
 
 
 def get_family(executor: object) -> Family:
-    """Return the family that an executor declares in its ``family`` attribute, or else the one for its origin."""
-    declared = getattr(executor, "family", None)
-    if isinstance(declared, Family):
-        return declared
-    return PAGE if is_built_in(executor) else PLUGIN
+    """Return the ``family`` attribute of an executor or its own class. Any other, even a subclass, is a plugin."""
+    for owner in (executor, type(executor)):
+        declared = getattr(owner, "__dict__", {}).get("family")
+        if isinstance(declared, Family):
+            return declared
+    return PLUGIN
 
 
 async def run_executor(executor: Executor, task: TaskBody, tools: Tools) -> Execution:

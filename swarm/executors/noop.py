@@ -11,6 +11,7 @@ from msgspec import Meta
 
 from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Execution, TaskFailed, Tools
+from swarm.executors.families import PAGE
 from swarm.executors.spec import Spec, read_spec
 from swarm.wire import ReasonText, TaskBody
 
@@ -33,6 +34,7 @@ class Noop:
     """The executor for ``noop`` tasks."""
 
     version = "1"
+    family = PAGE
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> NoopSpec:

@@ -11,9 +11,9 @@ import attrs
 import msgspec
 import orjson
 
-from swarm.apps.crawler.web.response import BodyWriter
 from swarm.content.call_values import to_json
 from swarm.content.calls import RESULT_KEY
+from swarm.content.capture import BodyWriter
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import UnsupportedValue
 from swarm.executors.base import Execution, TaskFailed, Tools

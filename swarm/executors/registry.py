@@ -1,7 +1,7 @@
 """The registry of built-in and plugin executors.
 
 A plugin registers a function, an executor or a factory in the ``swarm.executors`` entry point group, under the name of
-its kind. Executors are imported on first use. A plugin that fails to load or uses a built-in name is logged and
+its kind. Plugins are imported on first use. A plugin that fails to load or uses a built-in name is logged and
 skipped. One with the wrong signature is an error.
 """
 
@@ -10,23 +10,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from importlib.metadata import EntryPoint, entry_points
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
 from swarm.errors import ConfigurationError
 from swarm.executors.base import Executor
+from swarm.executors.function import SignatureError, is_factory, to_executor
+from swarm.executors.noop import Noop
 
 GROUP: Final = "swarm.executors"
 
-#: Listed here so that they also work in a source tree that is not installed.
-BUILT_IN: Final[Mapping[str, str]] = {
-    "crawl-page": "swarm.apps.crawler.executors.crawl:Crawl",
-    "exchange": "swarm.apps.crawler.executors.exchange:Exchange",
-    "fetch": "swarm.apps.crawler.executors.fetch:Fetch",
-    "noop": "swarm.executors.noop:Noop",
-    "scrape": "swarm.apps.crawler.executors.scrape:Scrape",
-}
 #: Matches ``swarm.wire.KindText``. Any other name would make the worker's ``Hello`` invalid.
 _KIND: Final = re.compile(r"[a-z][a-z0-9_.-]{0,39}")
 _MAX_VERSION_CHARS: Final = 64
@@ -64,6 +58,13 @@ class Executors(Mapping[str, Executor]):
     def __contains__(self, kind: object) -> bool:
         return kind in self._entry_points or kind in self._instances
 
+    def add_built_in(self, executors: Mapping[str, Executor]) -> None:
+        """Add executors that take precedence over plugins, but not over ``extra``."""
+        for kind, executor in executors.items():
+            if plugin := self._entry_points.pop(kind, None):
+                log.warning("executor_left_out", kind=kind, plugin=plugin.value, why="the kind is built in")
+            self._instances.setdefault(kind, executor)
+
     def kinds(self) -> dict[str, str]:
         """Return the version of each kind. Kinds that fail to load are removed.
 
@@ -76,43 +77,22 @@ class Executors(Mapping[str, Executor]):
 def load_executors(
     extra: Mapping[str, Executor] | None = None, *, plugins: Iterable[EntryPoint] | None = None
 ) -> Executors:
-    """Discover the available executors.
+    """Return the ``noop`` executor and the plugins. The applications add theirs later.
 
     Args:
         extra: Executor instances by kind, which take precedence over plugins and built-in executors.
         plugins: The entry points to use instead of the installed ones.
     """
-    by_kind = {kind: EntryPoint(kind, target, GROUP) for kind, target in BUILT_IN.items()}
+    by_kind = {}
     for plugin in entry_points(group=GROUP) if plugins is None else plugins:
-        if plugin.name in BUILT_IN:
-            if plugin.value != BUILT_IN[plugin.name]:
-                log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why="the kind is built in")
-        elif not _KIND.fullmatch(plugin.name):
+        if not _KIND.fullmatch(plugin.name):
             why = f"invalid kind name: it must match {_KIND.pattern}"
             log.warning("executor_left_out", kind=plugin.name, plugin=plugin.value, why=why)
         else:
             by_kind[plugin.name] = plugin
-    return Executors(by_kind, extra or {})
-
-
-def kinds() -> dict[str, str]:
-    """Return the version of each kind that this worker can run."""
-    return load_executors().kinds()
-
-
-def is_built_in(executor: object) -> bool:
-    """Return whether an executor is that of a built-in kind. A subclass is not."""
-    return f"{type(executor).__module__}:{type(executor).__name__}" in BUILT_IN.values()
-
-
-def check_spec(kind: str, spec: Mapping[str, Any]) -> None:
-    """Validate the spec of a built-in kind. Specs of plugins are not checked.
-
-    Raises:
-        TaskFailed: With reason ``bad_spec``.
-    """
-    if kind in BUILT_IN:
-        EntryPoint(kind, BUILT_IN[kind], GROUP).load().read(spec)
+    executors = Executors(by_kind, extra or {})
+    executors.add_built_in({"noop": Noop()})
+    return executors
 
 
 def check_kind(kind: str) -> None:
@@ -130,8 +110,6 @@ def check_version(executor: Executor) -> None:
 
 
 def _instantiate(plugin: EntryPoint) -> Executor | None:
-    from swarm.executors.function import SignatureError, is_factory, to_executor  # commands do not need trio
-
     try:
         target = plugin.load()
         executor = to_executor(target() if is_factory(target) else target)

@@ -38,6 +38,8 @@ _LAUNCH: Final = "-P -m swarm.cli.worker.installed"
 _CHECKED_MODULES: Final = (
     "swarm.cli.worker.installed",
     "swarm.worker.start",
+    "swarm.apps.crawler.worker.application",
+    "swarm.apps.functions.worker.application",
     "swarm.apps.crawler.parsing.parser_process",
     "swarm.peer.node",
 )

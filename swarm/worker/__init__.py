@@ -1,6 +1,6 @@
 """The worker, which claims, executes, uploads and reports tasks. Start reading at ``run.py``.
 
-It may import ``api``, ``peer`` and ``executors``. Only the modules that assemble it import the crawler.
+It may import ``client``, ``peer`` and ``executors``, and knows applications only through ``application.py``.
 
 ``Worker`` embeds one in your own program. It is imported lazily to keep ``--help`` fast.
 """

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -19,7 +19,7 @@ from swarm.errors import SwarmError
 from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.cid import parse_cid
 from swarm.model import Cid, JobId
-from swarm.wire.jobs import DeletedJobs
+from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.records import State
@@ -47,7 +47,7 @@ class JobCopies:
     def add(self, job: JobId, cids: Iterable[Cid]) -> None:
         self._unsaved[job].update(cids)
 
-    async def run(self, list_deleted: Callable[[int], Awaitable[DeletedJobs]], era: Callable[[], int]) -> None:
+    async def run(self, api: ApiClient, era: Callable[[], int]) -> None:
         """Follow the root's deletions until cancelled."""
         cursor = evictions = cursor_era = 0
         delay_s = CATCH_UP_S
@@ -64,7 +64,7 @@ class JobCopies:
                 if cursor_era != era():  # a restored ledger reuses the numbers
                     cursor_era = era()
                     cursor = 0
-                page = await list_deleted(cursor)
+                page = await api.list_deleted_jobs(cursor)
                 if paths := [path for path in map(self._locate, page.jobs) if path.exists()]:
                     await self._drop(paths)
                 cursor = page.cursor

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from typing import Final
 
 import structlog
@@ -11,8 +10,8 @@ import trio
 from swarm.errors import ApiError, SwarmError
 from swarm.model import RefusalCode
 from swarm.wire.credit import CreditView
+from swarm.worker.api.client import ApiClient
 from swarm.worker.dispatch import Counters
-from swarm.worker.resources import Resources
 from swarm.worker.status import REFRESH_INTERVAL_S
 
 log = structlog.get_logger()
@@ -25,26 +24,25 @@ _LASTING: Final = (RefusalCode.BAD_REQUEST, RefusalCode.FORBIDDEN)
 class CreditWatch:
     """The task that gives the root the owner's name, and reads the worker's totals into ``credit``."""
 
-    def __init__(self, resources: Resources, name: str | None, counters: Counters) -> None:
+    def __init__(self, api: ApiClient, name: str | None, counters: Counters) -> None:
         self.credit: CreditView | None = None
         self._is_refused = False
-        self._api: Final = resources.api
-        self._update: Final = resources.update_credit
+        self._api: Final = api
         self._name: Final = name
         self._counters: Final = counters
 
     async def run(self) -> None:
         """Ask in each new session, after new results, and once more for those that were still on their way."""
         asked_for = None
-        while self._update is not None:
+        while True:
             state = self._get_state()
             if state == asked_for or not self._api.connected:
                 await trio.sleep(REFRESH_INTERVAL_S)
                 continue
-            is_answered = await self._ask(self._update)
+            is_answered = await self._ask()
             if self._counters.tasks_done or not is_answered:
                 await trio.sleep(INTERVAL_S)
-                is_answered = state == self._get_state() and await self._ask(self._update)
+                is_answered = state == self._get_state() and await self._ask()
             if is_answered:
                 asked_for = state
 
@@ -52,10 +50,10 @@ class CreditWatch:
         """Return a value that changes when the totals may have. After a new session, the root may be another one."""
         return self._api.sessions, 0 if self._is_refused else self._counters.tasks_done
 
-    async def _ask(self, update: Callable[[str | None], Awaitable[CreditView]]) -> bool:
+    async def _ask(self) -> bool:
         """Return whether the root has answered, even with a refusal."""
         try:
-            self.credit = await update(self._name)
+            self.credit = await self._api.update_credit(self._name)
         except SwarmError as exc:
             if not isinstance(exc, ApiError) or exc.code not in _LASTING:
                 return False

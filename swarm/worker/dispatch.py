@@ -10,14 +10,12 @@ import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 import structlog
 import trio
 
-from swarm.apps.crawler.worker.selfcheck import REACHED_REASONS, SelfCheck
 from swarm.errors import StoreFull, SwarmError
-from swarm.model import NETWORK_REASONS, RefusalCode, Status, TaskId
+from swarm.model import RefusalCode, Status, TaskId
 from swarm.protocol.poll import Done, Failed, Grant, SignedVoucher, Stats
 from swarm.system.net.backoff import backoff
 from swarm.wire.workers import DISK_FULL, Stall, to_line
@@ -29,7 +27,7 @@ from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import HOLD_DISK, Hooks, Uploads
 from swarm.worker.payments.earnings import Earnings
-from swarm.worker.results import Deferred, Executed, Failure
+from swarm.worker.results import Deferred, Executed
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -54,12 +52,6 @@ MAX_RECENT_URLS: Final = 32
 
 HOLD_NO_SPACE: Final = "there is no disk space for more results"
 HOLD_DEFERRED: Final = "a task was deferred"
-HOLD_SELF_CHECK: Final = "hosts known to work are unreachable, so this machine's own network is suspected"
-NETWORK_DOWN: Final = Stall(
-    code="network_down",
-    message="it cannot reach hosts that are known to work",
-    hint="check the worker's internet connection and DNS",
-)
 
 
 def _describe_full_disk(detail: str) -> Stall:
@@ -148,8 +140,6 @@ class Dispatch:
         self._leased = leased
         self._clock = clock
         self._nursery = nursery
-        self._check = SelfCheck(min_hosts=1)
-        self._suspected_until = -math.inf
         self._deferred_delays = backoff(DEFERRED_WAIT_S, DEFERRED_WAIT_MAX_S)
         self._deferred_at = -DEFERRED_RESET_S
 
@@ -271,7 +261,6 @@ class Dispatch:
             hold=self._machine.hold,
             resume=self.resume,
             stalled=self._report_outbox_stall,
-            handle_local_failure=self._handle_network_failure,
             succeeded=self._succeeded,
             batch_wait_s=self._batch_wait_s,
             uploaded=self._machine.end_batch,
@@ -368,35 +357,6 @@ class Dispatch:
         urls = [outcome.url for outcome in executed.manifest.outcomes if outcome.reason is None]
         self._counters.pages += len(urls)
         self._counters.recent_urls.extend(filter(None, urls))
-        if any(outcome.status is not None for outcome in executed.manifest.outcomes):
-            self._mark_network_up()
-
-    def _mark_network_up(self) -> None:
-        """Resume normal work now that the network is known to be up."""
-        if self._check.succeeded():
-            log.info("self_check_passed")
-            self._suspected_until = -math.inf
-            self._machine.resume(HOLD_SELF_CHECK)
-            self._machine.task_limit = None
-            self._machine.wake_up()
-
-    def _handle_network_failure(self, failure: Failure) -> bool:
-        """Release a task that failed because the network is down, and back off. Return False for other failures."""
-        if not failure.network_down:
-            if failure.reason in REACHED_REASONS | NETWORK_REASONS:
-                self._mark_network_up()
-            return False
-        now = self._clock()
-        host = urlsplit(failure.grant.task.urls[0]).hostname or ""
-        # Tasks that fail together extend the wait once.
-        if now >= self._suspected_until and (wait_s := self._check.failed_at(host, failure.reason)) is not None:
-            log.warning("own_network_suspected", hosts=self._check.failed, reason=failure.reason, wait_s=wait_s)
-            self._suspected_until = now + wait_s
-            self._machine.task_limit = 1
-            self.stall(HOLD_SELF_CHECK, NETWORK_DOWN, until=self._suspected_until)
-        self.apply(self._machine.release(failure.grant.fence, now))
-        self.apply(self._machine.release_unfinished(now))
-        return True
 
 
 def _log_refusal(context: dict[str, Any], settled: Settled) -> None:

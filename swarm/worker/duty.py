@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AsyncExitStack
 from pathlib import Path
 from typing import Final
@@ -12,13 +12,12 @@ from typing import Final
 import attrs
 import trio
 
-from swarm.apps.functions.children import Children
-from swarm.protocol.poll import PollResponse
-from swarm.system.net.byte_counts import ByteCounter
 from swarm.system.text.hours import Hours
 from swarm.system.text.sizes import format_bytes
 from swarm.wire.workers import Stall
+from swarm.worker.application import WorkerApplication
 from swarm.worker.dispatch import Dispatch
+from swarm.worker.resources import Resources
 from swarm.worker.settings import RELEASE_FILE, WorkerSettings
 from swarm.worker.traffic import TRAFFIC_FILE, MonthlyCap, Traffic
 
@@ -40,10 +39,10 @@ class Duty:
     dispatch: Dispatch
     hours: Hours | None
     cap: MonthlyCap | None
-    wall: Callable[[], float] = time.time
-    is_paused: Callable[[], bool] | None = None
-    must_release: Callable[[], bool] = lambda: False
-    children: Children | None = None
+    wall: Callable[[], float]
+    is_paused: Callable[[], bool] | None
+    release_file: Path
+    applications: Sequence[WorkerApplication]
 
     async def run(self) -> None:
         """Call ``update`` periodically, until cancelled."""
@@ -55,25 +54,11 @@ class Duty:
 
     async def _free_machine(self, limit: Stall) -> None:
         """End what no running task needs. After ``pause --now``, end those too."""
-        is_immediate = limit is PAUSED and self.must_release()
-        if self.children is not None:
-            for presence in list(self.children.jobs.values()):
-                if is_immediate or all(activity.is_build for activity in presence.activities):
-                    await self.children.end_job(presence.job, limit.message, keep_totals=True)
-            await self.children.end_idle(self.children.list_idle())
+        is_immediate = limit is PAUSED and os.path.exists(self.release_file)  # noqa: ASYNC240 -- a local file
+        for application in self.applications:
+            await application.free_machine(limit.message, is_immediate=is_immediate)
         if is_immediate:
             self.dispatch.release_running()
-
-    def end_jobs(self, nursery: trio.Nursery, response: PollResponse) -> None:
-        """End the idle processes of the jobs that have ended, and the jobs whose requesters may no longer send code."""
-        if self.children is None:
-            return
-        for job in response.ended_jobs:
-            nursery.start_soon(self.children.end_idle_of_job, job)
-        if response.code_senders is not None:
-            for presence in self.children.jobs.values():
-                if presence.has_code and presence.requester not in response.code_senders:
-                    nursery.start_soon(self.children.end_job, presence.job, "its requester may no longer send code")
 
     def update(self) -> None:
         """Stop or resume taking tasks."""
@@ -104,23 +89,20 @@ class Duty:
 
 def apply_owner_limits(
     settings: WorkerSettings,
-    directory: Path,
+    resources: Resources,
     dispatch: Dispatch,
     stack: AsyncExitStack,
     *,
     wall: Callable[[], float],
-    counter: ByteCounter,
-    measure_unsent: Callable[[], int],
-    is_paused: Callable[[], bool] | None = None,
-    children: Children | None = None,
 ) -> tuple[Duty, Traffic | None]:
     """Return the switch and, if traffic is limited, its meter. The month's traffic is saved when ``stack`` closes."""
+    directory = resources.identity.directory
     cap = None
     if settings.monthly_traffic_bytes is not None:
         cap = MonthlyCap(settings.monthly_traffic_bytes, directory / TRAFFIC_FILE, wall=wall)
         stack.callback(cap.save)
     duty = Duty(
-        dispatch, settings.hours, cap, wall, is_paused, lambda: os.path.exists(directory / RELEASE_FILE), children
+        dispatch, settings.hours, cap, wall, resources.is_paused, directory / RELEASE_FILE, resources.applications
     )
     duty.update()
     if cap is None and settings.bandwidth_bytes_per_s is None:
@@ -130,7 +112,7 @@ def apply_owner_limits(
         cap=cap,
         max_body_bytes=settings.max_body_bytes,
         at_cap=duty.update,
-        measure_unsent=measure_unsent,
+        measure_unsent=resources.journal.measure_unsent,
     )
-    stack.enter_context(traffic.follow(counter))
+    stack.enter_context(traffic.follow(resources.byte_counter))
     return duty, traffic

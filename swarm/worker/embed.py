@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from swarm.apps.table import list_worker_applications
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.executors.base import Executor
 from swarm.executors.function import Function, to_executor
@@ -59,8 +60,16 @@ class Worker:
         """
         configure_unless_done(self._settings.log_level)
         is_default_data = self._settings.data is DEFAULT_DATA
+        applications = list_worker_applications(self._settings)
         try:
-            start(self._settings, self._link, say=say, executors=self._executors, is_default_data=is_default_data)
+            start(
+                self._settings,
+                self._link,
+                applications,
+                say=say,
+                executors=self._executors,
+                is_default_data=is_default_data,
+            )
         except DirectoryLocked as exc:
             hint = 'stop that process, or pass settings=WorkerSettings(data=Path("my-worker")) to use another directory'
             raise DirectoryLocked(str(exc), hint=hint) from None

@@ -9,78 +9,26 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Awaitable, Callable, Mapping
-from contextlib import nullcontext
+from collections.abc import Callable, Mapping
 
 import msgspec
 import structlog
-import trio
 
-from swarm.apps.crawler.web.blocked import clamp_retry_after
-from swarm.apps.functions.executor import SourceChanged
-from swarm.content.capture import NO_ROUTE, MissingAddressFamily, TaskDeclined
+from swarm.content.capture import NO_ROUTE, KindLost, MissingAddressFamily, TaskDeclined, clamp_retry_after
 from swarm.content.manifest import Manifest, UrlOutcome
 from swarm.errors import StoreFull
 from swarm.executors.base import Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import clean
 from swarm.executors.families import get_family, run_executor
 from swarm.executors.tracebacks import describe_exception, find_hint
-from swarm.model import Address, Reason, TaskId
+from swarm.model import Address, Reason
 from swarm.protocol.poll import Grant
-from swarm.system.process.logs import working_on
 from swarm.wire import REASON_PATTERN, TaskBody
 from swarm.wire.codec import fit_report
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.results import Deferred, Executed, Failure, Result
 
 log = structlog.get_logger()
-
-
-async def execute(
-    grants: trio.MemoryReceiveChannel[Grant],
-    take: Callable[[Result], Awaitable[None]] | trio.MemorySendChannel[Result],
-    *,
-    executors: Mapping[str, Executor],
-    tools: Callable[[Grant], Tools],
-    versions: Mapping[str, str],
-    executions: Executions,
-    begin: Callable[[int, TaskId], bool],
-    clock: Callable[[], float],
-    discard: Callable[[int], None] = lambda _: None,
-    withdraw: Callable[[str], None] = lambda _: None,
-    find_objection: Callable[[TaskId], str | None] = lambda _: None,
-) -> None:
-    """Run one slot, executing grants one at a time until the channel closes.
-
-    Args:
-        grants: the grants to execute.
-        take: a callback for each result, or a channel, which is closed at the end. The slot waits for it.
-        executors: the executors, by task kind.
-        tools: builds the tools for a grant.
-        versions: recorded in manifests, along with the executor's version.
-        executions: the registry of cancel scopes.
-        begin: called with the fence and task ID. Returns False if the lease has already ended.
-        clock: the lease clock.
-        discard: called with the fence of a stopped execution, to free its content.
-        withdraw: called with a kind that this worker can no longer run.
-        find_objection: returns the reason to decline a task without running it, if there is one.
-    """
-    async with grants, nullcontext() if callable(take) else take:
-        deliver = take if callable(take) else take.send
-        async for grant in grants:
-            if not begin(grant.fence, grant.task.id):
-                continue
-            if objection := find_objection(grant.task.id):
-                await deliver(Failure(grant=grant, reason=Reason.WORKER_DECLINED, detail=objection))
-                continue
-            with working_on(grant.task.id, grant.fence):
-                result = await run_grant(grant, executors, tools, versions=versions, executions=executions, clock=clock)
-                if isinstance(result, Deferred) and result.is_kind_lost:
-                    withdraw(grant.task.kind)
-                if result is None:
-                    discard(grant.fence)
-                else:
-                    await deliver(result)
 
 
 async def run_grant(
@@ -120,7 +68,7 @@ async def run_grant(
             detail=clean(deferred.detail),
             retry_after_s=deferred.retry_after_s,
             site_held=deferred.site_held,
-            is_kind_lost=isinstance(deferred, SourceChanged),
+            is_kind_lost=isinstance(deferred, KindLost),
         )
     except StoreFull as full:
         return Deferred.for_full_disk(grant, full)

@@ -108,20 +108,14 @@ def _describe_limits(settings: WorkerSettings) -> Iterator[str]:
         yield f"  reward     at least {show_wei(settings.min_reward_wei)} per task"
 
 
-async def log_idle(
-    machine: StateMachine,
-    connected: Callable[[], bool],
-    *,
-    clock: Callable[[], float],
-    foreign_url: Callable[[], str | None] = lambda: None,
-) -> None:
+async def log_idle(machine: StateMachine, api: ApiClient, *, clock: Callable[[], float]) -> None:
     """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
         await trio.sleep(IDLE_LOG_INTERVAL_S)
         if machine.working:
             continue
-        is_connected = connected()
-        if not is_connected and (url := foreign_url()):
+        is_connected = api.connected
+        if not is_connected and (url := api.foreign_url):
             log.info("idle", reason=f"another swarm now runs at {url}", todo="ask its operator for a new join link")
         else:
             todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}

@@ -39,9 +39,9 @@ if TYPE_CHECKING:
     from swarm.peer.config import PeerConfig
     from swarm.peer.input_source import InputSource
     from swarm.peer.node import Peer
+    from swarm.worker.api.client import ApiClient
     from swarm.worker.dispatch import Counters
     from swarm.worker.leasing.state_machine import StateMachine
-    from swarm.worker.resources import Resources
     from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -156,10 +156,11 @@ class PeerHandle:
 async def run_peer(
     handle: PeerHandle,
     settings: WorkerSettings,
-    resources: Resources,
+    identity: Identity,
+    api: ApiClient,
     machine: StateMachine,
-    storage: Storage,
     *,
+    storage: Storage,
     counters: Counters,
     wake: Wake,
     clock: Callable[[], float],
@@ -168,7 +169,7 @@ async def run_peer(
 
     def on_announcement(announcement: Announcement) -> None:
         counters.announcements += 1
-        resources.on_announcement(announcement)
+        api.on_announcement(announcement)
         machine.announced(announcement, clock())
         wake.notify()
 
@@ -177,8 +178,7 @@ async def run_peer(
         machine.network.peers = peers
         machine.network.transports = {peer: transport for peer, transport in transports.items() if peer in peers}
 
-    api = resources.api
-    config = await peer_config(settings, resources.identity, api.settings, root_url=api.url)
+    config = await peer_config(settings, identity, api.settings, root_url=api.url)
     if config is not None:
         await handle.run(
             attrs.evolve(config, open_tunnel=api.open_tunnel),

@@ -12,7 +12,6 @@ import trio
 from cachetools import LRUCache
 from msgspec.structs import replace
 
-from swarm.apps.functions.children import MAX_IDLE_S
 from swarm.model import JobId, TaskId
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.wire import MAX_SLOTS
@@ -25,6 +24,8 @@ MIN_AGE_S: Final = 1.0
 REPORT_INTERVAL_S: Final = 2.0
 #: A build outlasts its jobs by this time, because their program may open another pool.
 GRACE_S: Final = 10.0
+#: What was prepared for a job is abandoned after this long without a sign that the job needs it.
+MAX_UNUSED_S: Final = 300.0
 
 
 @attrs.define(eq=False)
@@ -144,4 +145,4 @@ def _acknowledge(progress: Progress, job: JobId, *, has_ended: bool) -> None:
     progress.reported.add(job)
     if has_ended:
         progress.jobs.discard(job)
-    progress.scope.deadline = trio.current_time() + (MAX_IDLE_S if progress.jobs else GRACE_S)
+    progress.scope.deadline = trio.current_time() + (MAX_UNUSED_S if progress.jobs else GRACE_S)

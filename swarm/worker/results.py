@@ -34,8 +34,6 @@ class Failure:
     retryable: bool | None = None
     retry_after_s: float | None = None
     ran_s: float = 0.0
-    #: Hosts known to work are unreachable too.
-    network_down: bool = False
     report: str = ""
 
 

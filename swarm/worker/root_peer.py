@@ -16,8 +16,8 @@ from swarm.client.peer_access import probe_peer, probe_websockets
 from swarm.system.net.causes import Diagnosis
 from swarm.system.net.proxy import find_proxy
 from swarm.wire import PeerSettings, Settings
+from swarm.worker.api.client import ApiClient
 from swarm.worker.p2p import PeerHandle
-from swarm.worker.resources import WorkerApi
 
 log = structlog.get_logger()
 
@@ -46,7 +46,7 @@ class RootPeerWatch:
         problem: the cause, while it lasts.
     """
 
-    _api: WorkerApi
+    _api: ApiClient
     _p2p: PeerHandle
     _ca_file: Path | None = None
     problem: Diagnosis | None = attrs.field(default=None, init=False)

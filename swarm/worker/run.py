@@ -1,4 +1,4 @@
-"""The worker's main flow: receive offers, claim, execute, triage, upload and report.
+"""The worker's main flow: join, receive offers, claim, execute, upload and report.
 
 The state machine in ``leasing`` decides which tasks to claim, renew and release, and ``Dispatch`` applies its
 decisions. A slot becomes free only when its result is in the journal, so a full disk stops the worker from claiming
@@ -13,33 +13,19 @@ import signal
 import ssl
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Final
 
 import structlog
 import trio
 
-import swarm
-from swarm.apps.crawler.web.guard import Guard
-from swarm.apps.crawler.worker.limiter import RequestLimiter
-from swarm.apps.crawler.worker.network_check import NetworkCheck, probe_host
-from swarm.apps.crawler.worker.rendering import open_shared_browser
-from swarm.apps.crawler.worker.signing_key import keep_published
-from swarm.apps.crawler.worker.site_check import SiteCheck
-from swarm.apps.crawler.worker.tools import cache_robots_rules, fetcher_for, tools_for
-from swarm.apps.crawler.worker.triage import Triage
-from swarm.apps.functions.worker.idle_jobs import IdleJobReporter
-from swarm.apps.functions.worker.introductions import run_introduced_peer
-from swarm.apps.functions.worker.start import find_children, open_executors
-from swarm.apps.functions.worker.wage import leave_underpaid_jobs
-from swarm.content.calls import CODE_KIND
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Executor, Tools
+from swarm.executors.base import Executor
 from swarm.executors.families import get_family
-from swarm.executors.registry import BUILT_IN, Executors
+from swarm.executors.registry import Executors, load_executors
 from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant, Stats
@@ -51,11 +37,11 @@ from swarm.system.process.logs import configure_fallback
 from swarm.system.process.platform import boottime
 from swarm.system.text.terminal import escape_line
 from swarm.worker.api.client import open_api_client
+from swarm.worker.application import ApplicationPolls, Services, Startup, WorkerApplication
 from swarm.worker.copies import JobCopies
 from swarm.worker.credit import CreditWatch
 from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.duty import Duty, apply_owner_limits
-from swarm.worker.execute import execute
 from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
@@ -72,22 +58,19 @@ from swarm.worker.outbox.ipfs_address import open_uploader, send_bundle
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.outbox.upload import Uploads, referenced_cids
-from swarm.worker.p2p import PeerHandle, find_root_urls, report_addresses, run_peer
+from swarm.worker.p2p import PeerHandle, find_root_urls, run_peer
 from swarm.worker.payee import Payee
 from swarm.worker.preparations import PreparationReporter, Preparations
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch
 from swarm.worker.settings import PAUSE_FILE, WorkerSettings
+from swarm.worker.slots import Slots
 from swarm.worker.statement import Statements
 from swarm.worker.status import StatusReporter
 from swarm.worker.status_source import StatusSource
-from swarm.worker.traffic import Traffic, find_oversized, take_within_cap
+from swarm.worker.tools import ToolFactory
+from swarm.worker.traffic import Traffic
 from swarm.worker.wake import Wake
-
-if TYPE_CHECKING:
-    from swarm.apps.crawler.parsing.parser_client import ParserProcess
-    from swarm.apps.functions.worker.executor import CodeExecutor
-    from swarm.worker.api.client import ApiClient
 
 log = structlog.get_logger()
 
@@ -108,12 +91,12 @@ async def run(
     settings: WorkerSettings,
     link: JoinLink,
     identity: Identity,
+    applications: Sequence[WorkerApplication],
     *,
     stops: trio.MemoryReceiveChannel[signal.Signals | None],
+    say: Callable[[str], None],
     executors: Mapping[str, Executor] | None = None,
-    say: Callable[[str], None] = lambda _: None,
-    started: Callable[[], None] = lambda: None,
-    parser_process: ParserProcess | None = None,
+    working: trio.Event | None = None,
     reporter: StatusReporter | None = None,
     on_joined: Callable[[], None] | None = None,
 ) -> None:
@@ -123,11 +106,11 @@ async def run(
         settings: the worker's settings.
         link: the swarm's join link.
         identity: the identity from the locked data directory.
+        applications: they supply the executors, and extend the steps.
         stops: receives the signal of each stop request, or None. The first drains, and the second releases all tasks.
-        executors: executors that take precedence over the installed ones.
         say: prints a status line.
-        started: called once the worker is running and handles stop requests.
-        parser_process: a parser that the caller has already started.
+        executors: executors that take precedence over the installed ones.
+        working: set once the worker is running and handles stop requests.
         reporter: publishes the worker's status.
         on_joined: if given, the worker calls it once it has joined, and returns without taking a task.
 
@@ -137,6 +120,7 @@ async def run(
         UntrustedSettings: the root's key is not the trusted one.
         ConfigurationError: a setting is invalid.
     """
+    configure_fallback("warning")
     rng = random.Random()  # noqa: S311 -- only used for jitter
     tls = _tls_context(settings.ca_file)
     # No fsync, as in the journal: tasks lost in a power failure are executed again.
@@ -144,22 +128,19 @@ async def run(
     byte_counter = ByteCounter()
     async with (
         count_bytes(byte_counter),
-        _open_allowed_executors(settings, link, executors, say=say) as kinds,
+        _open_executors(settings, link, applications, executors, say=say) as kinds,
         open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
         open_api_client(
             link,
             identity,
-            hello_of(settings, identity, kinds),
+            hello_of(settings, identity, kinds, applications),
             directory=identity.directory,
             payout=settings.payout,
             tls=tls,
             rng=rng,
             find=partial(find_root_urls, settings, identity, root_url=link.url),
         ) as api,
-        fetcher_for(settings, identity, api) as fetcher,
-        _open_parser(settings, parser_process) as parser,
-        open_shared_browser(settings, fetcher) as browser,
-        trio.open_nursery() as notices,
+        AsyncExitStack() as connected,
     ):
         if on_joined is not None:
             await api.wait_joined()
@@ -167,66 +148,50 @@ async def run(
             on_joined()
             blocks.close()
             return
-        if reporter is None or not reporter.is_shown:
-            notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
-        notices.start_soon(keep_published, identity, api)
+        for application in applications:
+            await connected.enter_async_context(application.connect(identity, api))
         resources = Resources(
             identity=identity,
             api=api,
             journal=journal,
             blocks=blocks,
             executors=kinds,
-            fetch=fetcher.get,
-            learn=partial(cache_robots_rules, fetcher),
-            sitemaps=fetcher.sitemaps,
-            parser=parser,
+            applications=applications,
             open_uploader=partial(open_uploader, api),
             send_bundle=partial(send_bundle, api),
             rng=rng,
-            on_announcement=api.on_announcement,
-            save_cookies=api.save_cookies,
-            send_statement=api.send_statement,
-            foreign_url=lambda: api.foreign_url,
-            fetch_earnings=api.fetch_earnings,
-            update_credit=api.update_credit,
-            reserve_space=api.reserve_space,
-            list_deleted_jobs=api.list_deleted_jobs,
-            get_session=api.get_login_session,
-            browser=browser,
             byte_counter=byte_counter,
             is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
-            network=NetworkCheck(
-                partial(
-                    probe_host, Guard(allow_private=settings.allow_private, allow_unresolved=settings.allow_unresolved)
-                ),
-                api.robots,
-            ),
         )
-        await work(settings, resources, stops=stops, say=say, started=started, reporter=reporter)
-        notices.cancel_scope.cancel()  # these may still be waiting for a root
+        async with trio.open_nursery() as notices:
+            if reporter is None or not reporter.is_shown:
+                notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
+            await work(settings, resources, stops=stops, say=say, working=working, reporter=reporter)
+            notices.cancel_scope.cancel()  # it may still be waiting for a root
     blocks.close()
 
 
-def _open_parser(settings: WorkerSettings, first: ParserProcess | None) -> AbstractAsyncContextManager[Any]:
-    if not settings.crawl:
-        configure_fallback("warning")
-        return nullcontext()
-    from swarm.apps.crawler.parsing.parser import open_parser
-
-    return open_parser(first=first)
-
-
 @asynccontextmanager
-async def _open_allowed_executors(
-    settings: WorkerSettings, link: JoinLink, extra: Mapping[str, Executor] | None, *, say: Callable[[str], None]
+async def _open_executors(
+    settings: WorkerSettings,
+    link: JoinLink,
+    applications: Sequence[WorkerApplication],
+    extra: Mapping[str, Executor] | None,
+    *,
+    say: Callable[[str], None],
 ) -> AsyncIterator[Executors]:
-    """Yield the worker's executors. If its owner refuses crawling, leave out all that can fetch."""
-    async with open_executors(settings, link, extra, say=say) as executors:
+    """Open the applications, and yield all executors. If the owner refuses crawling, leave out all that can fetch."""
+    plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
+    executors = load_executors(extra, plugins=plugins)
+    startup = Startup(settings=settings, link=link, executors=executors, say=say)
+    async with AsyncExitStack() as stack:
+        for application in applications:
+            await stack.enter_async_context(application.open(startup))
+            executors.add_built_in(application.executors)
         if settings.crawl:
             yield executors
             return
-        added = [kind for kind in executors if kind not in BUILT_IN]
-        allowed = {kind: executors[kind] for kind in added if not get_family(executors.get(kind)).can_fetch}
+        allowed = {kind: executors[kind] for kind in executors if not get_family(executors.get(kind)).can_fetch}
         if not allowed:
             raise ConfigurationError(
                 "--crawl off leaves this worker nothing to run", hint="add --tasks or --accept-code"
@@ -236,37 +201,41 @@ async def _open_allowed_executors(
 
 async def work(
     settings: WorkerSettings,
-    means: Resources,
+    resources: Resources,
     *,
     stops: trio.MemoryReceiveChannel[signal.Signals | None],
-    say: Callable[[str], None] = lambda _: None,
-    started: Callable[[], None] = lambda: None,
+    say: Callable[[str], None],
+    working: trio.Event | None = None,
     clock: Callable[[], float] = boottime,
     wall: Callable[[], float] = time.time,
     reporter: StatusReporter | None = None,
 ) -> None:
     """Process tasks until stopped. ``clock`` times leases and ``wall`` the owner's limits; see also ``run``."""
-    machine = _create_state_machine(settings, means, now=clock())
+    machine = _create_state_machine(settings, resources, now=clock())
     wake = Wake()
-    payee = Payee(settings, means, machine, wake, clock)
+    payee = Payee(settings, resources, machine, wake, clock)
     async with (
         AsyncExitStack() as stack,
         payee.open_earnings() as earnings,
         trio.open_nursery() as disk,
         trio.open_nursery() as nursery,
     ):
-        pipeline = _Pipeline(settings, means, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk)
+        pipeline = _Pipeline(
+            settings, resources, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk
+        )
         payee.attach(pipeline.dispatch, earnings, stack)
         # The stages start from the end, because the results of the previous run are recovered first.
         uploads = pipeline.upload(payee)
         duty, traffic = pipeline.apply_owner_limits(wall)
-        pipeline.execute(traffic)
-        pipeline.poll(uploads, duty)
+        pipeline.start_applications(traffic)
+        pipeline.execute(uploads, traffic)
+        pipeline.poll(uploads)
         root_peer = pipeline.receive_offers()
         nursery.start_soon(payee.watch_collateral)
         pipeline.publish_status(reporter, root_peer, duty)
 
-        started()
+        if working is not None:
+            working.set()
         await drain_on_stop(stops, machine, pipeline.apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
         pipeline.p2p.leave()
         nursery.cancel_scope.cancel()
@@ -278,7 +247,7 @@ async def work(
 
 def _create_state_machine(settings: WorkerSettings, resources: Resources, *, now: float) -> StateMachine:
     identity = resources.identity
-    hello = build_full_hello(settings, identity, resources.executors)
+    hello = build_full_hello(settings, identity, resources.executors, resources.applications)
     machine = StateMachine(
         boot=uuid.uuid4().hex,
         hello=hello,
@@ -331,9 +300,9 @@ class _Pipeline:
         self._counters: Final = Counters(clock)
         self._leased: Final = Wake()
         self._executions: Final = Executions()
-        self._children: Final = find_children(resources.executors)
         self._preparations: Final = Preparations()
-        self._progress: Final = PreparationReporter(IdleJobReporter(resources.api, self._children), self._preparations)
+        polls = ApplicationPolls(resources.api, resources.applications)
+        self._progress: Final = PreparationReporter(polls, self._preparations)
         self._marks: Final = MarkKeeper(self._progress, directory / MARK_FILE)
         send_grant, self._grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
         self.dispatch: Final = Dispatch(
@@ -349,17 +318,10 @@ class _Pipeline:
         )
         self._input_cache: Final = open_cache(directory, settings.max_disk_bytes, resources.blocks, self.storage)
         self._copies: Final = JobCopies(directory, resources.blocks, self.storage, self._input_cache, journal)
-        self._statements: Final = Statements(
-            machine,
-            self.dispatch,
-            journal,
-            send=resources.send_statement,
-            settings=lambda: resources.api.settings,
-            era=self._get_era,
-        )
+        self._statements: Final = Statements(machine, self.dispatch, journal, resources.api, era=self._get_era)
         self._slot_count = 0
         #: Set by ``execute``.
-        self._start_slot: Callable[[], None]
+        self._slots: Slots
 
     def receive_offers(self) -> RootPeerWatch:
         """Listen for offers over the root's session, and by gossip."""
@@ -369,14 +331,11 @@ class _Pipeline:
         root_peer = RootPeerWatch(resources.api, self.p2p, settings.ca_file)
         if settings.p2p:
             start_soon(root_peer.run)
-            peer = partial(run_peer, self.p2p, settings, resources, machine, self.storage)
-            start_soon(partial(peer, counters=self._counters, wake=wake, clock=clock))
-        elif settings.agent is not None:
-            opened = partial(report_addresses, machine, wake)
-            start_soon(run_introduced_peer, self.p2p, settings.agent, resources.identity, self.storage, opened)
+            peer = partial(run_peer, self.p2p, settings, resources.identity, resources.api, machine)
+            start_soon(partial(peer, storage=self.storage, counters=self._counters, wake=wake, clock=clock))
         return root_peer
 
-    def poll(self, uploads: Uploads, duty: Duty) -> None:
+    def poll(self, uploads: Uploads) -> None:
         """Claim tasks, renew their leases and report their outcomes."""
         machine, clock, start_soon = self._machine, self._clock, self._nursery.start_soon
         api = self._resources.api
@@ -401,12 +360,10 @@ class _Pipeline:
                 clock=clock,
                 stats=self._collect_stats,
                 reconnected=reconnected,
-                on_response=partial(duty.end_jobs, self._nursery),
             )
         )
         start_soon(partial(expire_leases, machine, self.apply, leased=self._leased, clock=clock))
-        foreign_url = self._resources.foreign_url
-        start_soon(partial(log_idle, machine, lambda: api.connected, clock=clock, foreign_url=foreign_url))
+        start_soon(partial(log_idle, machine, api, clock=clock))
 
     def apply(self, effects: Iterable[Effect]) -> None:
         """Carry out the state machine's decisions, and start slots as they are needed."""
@@ -414,41 +371,71 @@ class _Pipeline:
         self.dispatch.apply(effects)
         while self._slot_count < min(self._counters.grants.total(), self._machine.max_running):
             self._slot_count += 1
-            self._start_slot()
+            self._nursery.start_soon(self._slots.run, self._grants)
 
-    def execute(self, traffic: Traffic | None) -> None:
-        """Prepare the slots, which run the granted tasks and pass their results through triage to the uploads."""
-        resources, machine = self._resources, self._machine
-        limiter = RequestLimiter(machine, self._executions, self.apply, clock=self._clock, traffic=traffic)
-        self._nursery.start_soon(limiter.run)
-        if self._settings.runs_sent_code:
-            self._start_code_executor(traffic)
+    def execute(self, uploads: Uploads, traffic: Traffic | None) -> None:
+        """Prepare the slots, which run the granted tasks and pass their results to the uploads."""
+        resources = self._resources
         if traffic is None:  # a limited connection is not spent on other workers
             self.p2p.inputs = InputServer(
                 self._input_cache.get_file, key_id=resources.api.key_id, on_sent=self._counters.add_shared
             )
-        slot = partial(
-            execute,
-            find_objection=partial(find_oversized, traffic),
+        inputs = Inputs(
+            resources.api,
+            self._input_cache,
+            lambda: self.p2p.peer,
+            traffic,
+            self._counters.add_downloaded,
+            track=self._copies.add,
+            preparations=self._preparations,
+            read_result=self.storage.get,
+        )
+        tools = ToolFactory(
+            worker=resources.identity.address,
+            storage=self.storage,
+            max_bytes=self._settings.max_disk_bytes,
+            inputs=inputs,
+            applications=resources.applications,
+        )
+        self._slots = Slots(
+            machine=self._machine,
             executors=resources.executors,
-            tools=self._build_tools(limiter, traffic),
-            versions={"swarm": swarm.__version__},
+            tools=tools,
             executions=self._executions,
-            begin=machine.started,
-            discard=self.storage.release,
-            withdraw=machine.withdraw_kind,
+            applications=resources.applications,
+            storage=self.storage,
+            uploads=uploads,
+            traffic=traffic,
             clock=self._clock,
         )
-        triage = Triage(machine, self.dispatch, resources.network, SiteCheck(resources.fetch, traffic), self._nursery)
-        take = partial(take_within_cap, traffic, triage.take)
-        self._start_slot = lambda: self._nursery.start_soon(slot, self._grants.clone(), take)
+
+    def start_applications(self, traffic: Traffic | None) -> None:
+        services = Services(
+            settings=self._settings,
+            identity=self._resources.identity,
+            api=self._resources.api,
+            executors=self._resources.executors,
+            machine=self._machine,
+            apply=self.apply,
+            dispatch=self.dispatch,
+            counters=self._counters,
+            storage=self.storage,
+            input_cache=self._input_cache,
+            preparations=self._preparations,
+            p2p=self.p2p,
+            traffic=traffic,
+            wake=self._wake,
+            clock=self._clock,
+            nursery=self._nursery,
+        )
+        for application in self._resources.applications:
+            application.start(services)
 
     def upload(self, payee: Payee) -> Uploads:
         """Recover the previous run's results, and upload those and the new ones."""
         resources, journal = self._resources, self._resources.journal
         api = resources.api
-        if resources.list_deleted_jobs is not None:
-            self._nursery.start_soon(self._copies.run, resources.list_deleted_jobs, self._get_era)
+        self._nursery.start_soon(self._copies.run, api, self._get_era)
         uploads = self.dispatch.uploads = Uploads(
             journal,
             self.storage,
@@ -461,7 +448,7 @@ class _Pipeline:
             provide=self.p2p.provide,
             term=self._get_era,
             awaits_pay=payee.awaits_pay,
-            reserve_space=resources.reserve_space,
+            reserve_space=api.reserve_space,
             track=self._copies.add,
             uses_kubo=lambda: bool(api.settings.swarm.stores),
         )
@@ -476,22 +463,9 @@ class _Pipeline:
         return uploads
 
     def apply_owner_limits(self, wall: Callable[[], float]) -> tuple[Duty, Traffic | None]:
-        """Enforce the owner's hours, traffic limits and minimum wage."""
-        resources, min_wage_wei = self._resources, self._settings.min_wage_wei
-        duty, traffic = apply_owner_limits(
-            self._settings,
-            resources.identity.directory,
-            self.dispatch,
-            self._stack,
-            wall=wall,
-            counter=resources.byte_counter,
-            measure_unsent=resources.journal.measure_unsent,
-            is_paused=resources.is_paused,
-            children=self._children,
-        )
+        """Enforce the owner's hours and traffic limits."""
+        duty, traffic = apply_owner_limits(self._settings, self._resources, self.dispatch, self._stack, wall=wall)
         self._nursery.start_soon(duty.run)
-        if min_wage_wei and self._children is not None:
-            self._nursery.start_soon(leave_underpaid_jobs, min_wage_wei, self._children, self._machine)
         return duty, traffic
 
     def publish_status(self, reporter: StatusReporter | None, root_peer: RootPeerWatch, duty: Duty) -> None:
@@ -501,7 +475,7 @@ class _Pipeline:
             self._stack.enter_context(serve_metrics(self._settings.metrics_bind, self._collect_stats, gossip_stats))
         if reporter is None:
             return
-        credit = CreditWatch(self._resources, self._settings.credit, self._counters)
+        credit = CreditWatch(self._resources.api, self._settings.credit, self._counters)
         source = StatusSource(
             self._settings,
             self._resources,
@@ -510,66 +484,15 @@ class _Pipeline:
             self.p2p,
             root_peer,
             clock=self._clock,
-            children=self._children,
             cache=self._input_cache,
             cap=duty.cap,
-            result_bytes=lambda: self.storage.total_bytes,
-            get_credit=lambda: credit.credit,
+            storage=self.storage,
+            credit=credit,
         )
         self._nursery.start_soon(credit.run)
         reporter.read = source.read
         self._stack.callback(reporter.freeze)
         self._nursery.start_soon(partial(source.follow_earnings, is_shown=reporter.is_shown))
-
-    def _start_code_executor(self, traffic: Traffic | None) -> None:
-        from swarm.apps.functions.worker.fetching import Fetcher
-
-        api, start_soon = self._resources.api, self._nursery.start_soon
-        cast("CodeExecutor", self._resources.executors[CODE_KIND]).start(
-            self._input_cache,
-            self._machine.withdraw_label,
-            api,
-            self._resources.identity.address,
-            traffic=traffic,
-            on_received=self._counters.add_downloaded,
-            start_soon=start_soon,
-            preparations=self._preparations,
-            fetcher=Fetcher(cast("ApiClient", api), self._input_cache, lambda: self.p2p.peer, start_soon),
-        )
-
-    def _build_tools(self, limiter: RequestLimiter, traffic: Traffic | None) -> Callable[[Grant], Tools]:
-        resources = self._resources
-        inputs = Inputs(
-            resources.api,
-            self._input_cache,
-            lambda: self.p2p.peer,
-            traffic,
-            self._counters.add_downloaded,
-            track=self._copies.add,
-            preparations=self._preparations,
-            read_result=self.storage.get,
-        )
-        return tools_for(
-            resources.fetch,
-            resources.learn,
-            resources.parser,
-            self.storage,
-            self._counters,
-            worker=resources.identity.address,
-            max_bytes=self._settings.max_disk_bytes,
-            check_lease=self._check_lease,
-            sitemaps=resources.sitemaps,
-            save_cookies=resources.save_cookies,
-            get_session=resources.get_session,
-            gate_for=limiter.gate,
-            browser=resources.browser,
-            inputs=inputs,
-            can_fetch=lambda kind: get_family(resources.executors.get(kind)).can_fetch,
-        )
-
-    def _check_lease(self, fence: int) -> None:
-        if overdue := self._machine.check_before_fetch(fence, self._clock()):
-            self.apply(overdue)
 
     def _collect_stats(self) -> Stats:
         return self._counters.stats(peers=self.p2p.peers, blocks_bytes=self.storage.total_bytes)

@@ -6,10 +6,10 @@ import os
 import re
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import attrs
 import structlog
@@ -22,7 +22,6 @@ from swarm.protocol.agent import trusted_cas, user_agent
 from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.system.net.certificates import write_ca_bundle
-from swarm.system.process.browser import find_browser
 from swarm.system.process.exception_groups import single_exception
 from swarm.system.process.extras import explain_missing_libp2p
 from swarm.system.process.fast_import import WSL_ADVICE
@@ -30,6 +29,7 @@ from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.system.process.sd_notify import notify_ready
 from swarm.system.process.suspension import handle_suspension
 from swarm.worker.api.credentials import read_membership
+from swarm.worker.application import WorkerApplication
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.last_run import record_options
@@ -38,9 +38,6 @@ from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.status import StatusReporter, WorkerStatus, describe_stale_worker
 from swarm.worker.upgrade_notice import announce_upgrade
-
-if TYPE_CHECKING:
-    from swarm.apps.crawler.parsing.parser_client import ParserProcess
 
 log = structlog.get_logger()
 
@@ -54,10 +51,10 @@ RECORD_WAIT_S: Final = 1.0
 def start(
     settings: WorkerSettings,
     link: str,
+    applications: Sequence[WorkerApplication],
     *,
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None = None,
-    parser_process: ParserProcess | None = None,
     show_status: Callable[[WorkerStatus], None] | None = None,
     options: Mapping[str, str] | None = None,
     on_joined: Callable[[], None] | None = None,
@@ -80,28 +77,20 @@ def start(
         log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
         settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
+    for application in applications:
+        application.check(settings)
 
     def run_locked(reporter: StatusReporter) -> None:
-        nonlocal settings, parser_process
+        nonlocal settings
         identity = load_identity(directory)
         settings = _restore_payout(settings, identity)
         if settings.ca_file is not None:
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
-        try:
-            trio.run(
-                lambda: _run(
-                    settings,
-                    join_link,
-                    identity,
-                    reporter,
-                    say=say,
-                    executors=executors,
-                    parser_process=parser_process,
-                    on_joined=on_joined,
-                )
+        trio.run(
+            lambda: _run(
+                settings, join_link, identity, applications, reporter, say=say, executors=executors, on_joined=on_joined
             )
-        finally:
-            parser_process = None  # a later attempt starts its own
+        )
 
     with ExitStack() as stack:
         stack.enter_context(handle_suspension())
@@ -167,12 +156,6 @@ def _validate_settings(settings: WorkerSettings) -> None:
     check_peer_options(settings)
     if settings.render and not settings.crawl:
         raise ConfigurationError("--render cannot be used with --crawl off")
-    if settings.render:
-        from swarm.apps.crawler.browser.pool import verify_browser
-
-        program = find_browser(settings.browser)
-        if settings.check_browser:  # otherwise the worker would take tasks only to fail them
-            verify_browser(program)
 
 
 def check_platform(settings: WorkerSettings) -> None:
@@ -200,20 +183,15 @@ async def _run(
     settings: WorkerSettings,
     link: JoinLink,
     identity: Identity,
+    applications: Sequence[WorkerApplication],
     reporter: StatusReporter,
     *,
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None,
-    parser_process: ParserProcess | None,
     on_joined: Callable[[], None] | None,
 ) -> None:
     stop, stops = trio.open_memory_channel[signal.Signals | None](MAX_STOPS)
     working = trio.Event()
-
-    def started() -> None:
-        working.set()
-        notify_ready()
-
     numbers = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(HANGUP_SIGNAL) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
         numbers.append(HANGUP_SIGNAL)
@@ -222,16 +200,17 @@ async def _run(
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
                 nursery.start_soon(reporter.run)
+                nursery.start_soon(_notify_when_ready, working)
                 nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
                 await run(
                     settings,
                     link,
                     identity,
+                    applications,
                     stops=stops,
                     executors=executors,
                     say=say,
-                    started=started,
-                    parser_process=parser_process,
+                    working=working,
                     reporter=reporter,
                     on_joined=on_joined,
                 )
@@ -241,6 +220,11 @@ async def _run(
             if error is None:
                 raise
             raise error from group
+
+
+async def _notify_when_ready(working: trio.Event) -> None:
+    await working.wait()
+    notify_ready()
 
 
 async def _forward_signals(

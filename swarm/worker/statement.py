@@ -6,24 +6,22 @@ fetched again nor pays for them twice.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from typing import Final
 
 import structlog
 import trio
 
 from swarm.errors import ApiError, ApiUnreachable
-from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement, StatementRequest
+from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement
 from swarm.system.net.backoff import backoff
-from swarm.wire import Settings
+from swarm.worker.api.client import ApiClient
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
-
-SendStatement = Callable[[Statement], Awaitable[StatementRequest]]
 
 _HOLD: Final = "the root was restored, and this worker is reporting its earlier work"
 _FIRST_RETRY_S: Final = 0.5
@@ -34,8 +32,6 @@ class Statements:
     """The sender of one statement for each recovery.
 
     Args:
-        send: posts one page to the root, or None to send no statements.
-        settings: returns the root's current settings.
         era: returns a number that each of the root's recoveries raises.
     """
 
@@ -44,17 +40,15 @@ class Statements:
         machine: StateMachine,
         dispatch: Dispatch,
         journal: Journal,
+        api: ApiClient,
         *,
-        send: SendStatement | None,
-        settings: Callable[[], Settings],
         era: Callable[[], int],
     ) -> None:
         self._era: Final = era
         self._machine: Final = machine
         self._dispatch: Final = dispatch
         self._journal: Final = journal
-        self._send: Final = send
-        self._settings: Final = settings
+        self._api: Final = api
         self._reported = (0, False)
         self._restored: Final = Wake()
 
@@ -71,8 +65,7 @@ class Statements:
             delays = backoff(_FIRST_RETRY_S, _MAX_RETRY_S)
             while (current := self._describe_root()) != self._reported:
                 try:
-                    if self._send is not None:
-                        await self._send_pages(self._send)
+                    await self._send_pages()
                 except (ApiError, ApiUnreachable) as exc:
                     log.warning("statement_waits", reason=str(exc))
                     await trio.sleep(next(delays))
@@ -87,9 +80,10 @@ class Statements:
     def _describe_root(self) -> tuple[int, bool]:
         """Return the root's era, and whether it has had a recovery and can take IOUs."""
         era = self._era()
-        return era, era > 0 and self._settings().ethereum is not None
+        return era, era > 0 and self._api.settings.ethereum is not None
 
-    async def _send_pages(self, send: SendStatement) -> None:
+    async def _send_pages(self) -> None:
+        send = self._api.send_statement
         earnings = await self._dispatch.get_earnings()
         voucher = None if earnings is None else earnings.voucher
         after_fence = (await send(Statement(voucher=voucher))).after_fence

@@ -6,7 +6,7 @@ import contextlib
 import math
 import os
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -15,9 +15,6 @@ import msgspec
 import trio
 
 from swarm import __version__
-from swarm.apps.functions.children import Children
-from swarm.apps.functions.presence import Presence
-from swarm.apps.functions.watch import Process
 from swarm.content.calls import ANY_SENDER
 from swarm.errors import SwarmError
 from swarm.eth.amounts import show_wei
@@ -25,19 +22,21 @@ from swarm.system.net.proxy import list_proxy_variables
 from swarm.system.text.counts import number_of
 from swarm.system.text.ids import shorten_address
 from swarm.system.text.sizes import format_bytes
-from swarm.wire.credit import CreditView
 from swarm.wire.payments import EarningsView
+from swarm.worker.application import ProcessUsage
+from swarm.worker.credit import CreditWatch
 from swarm.worker.dispatch import Counters
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.notices import advise_on_key
+from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.payee import HOLD_UNPAID
 from swarm.worker.resources import Resources
 from swarm.worker.root_peer import RootPeerWatch, find_root_transport
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.status import REFRESH_INTERVAL_S, JobStatus, ProcessStatus, State, WorkerStatus
+from swarm.worker.status import REFRESH_INTERVAL_S, State, WorkerStatus
 from swarm.worker.traffic import MonthlyCap
 
 #: The shortest interval between requests for the earnings, with and without a terminal. A root may have thousands of
@@ -61,21 +60,20 @@ class StatusSource:
     _p2p: PeerHandle
     _root_peer: RootPeerWatch
     _clock: Callable[[], float]
-    _children: Children | None
     _cache: InputCache
     _cap: MonthlyCap | None
-    _result_bytes: Callable[[], int]
-    _get_credit: Callable[[], CreditView | None] = lambda: None
+    _storage: Storage
+    _credit: CreditWatch
     _summary: tuple[str, ...] = attrs.field(default=(), init=False)
     _earnings: EarningsView | None = attrs.field(default=None, init=False)
 
     async def follow_earnings(self, *, is_shown: bool) -> None:
         """Keep the earnings current until cancelled. After an error, the last known amounts remain."""
-        api, fetch = self._resources.api, self._resources.fetch_earnings
+        api = self._resources.api
         min_interval_s = SHOWN_EARNINGS_INTERVAL_S if is_shown else EARNINGS_INTERVAL_S
         interval_s, asked_at, tasks_done = min_interval_s, -math.inf, 0
         idle_at = math.inf
-        while fetch is not None:
+        while True:
             if self._counters.tasks_done != tasks_done:
                 interval_s, tasks_done = min_interval_s, self._counters.tasks_done
                 idle_at = self._clock() + IDLE_EARNINGS_DELAY_S
@@ -83,15 +81,16 @@ class StatusSource:
             if api.connected and api.settings.ethereum is not None and is_due:
                 previous, asked_at = self._earnings, self._clock()
                 with contextlib.suppress(SwarmError):
-                    self._earnings = await fetch()
+                    self._earnings = await api.fetch_earnings()
                 is_same = self._earnings == previous
                 interval_s = min(2 * interval_s, MAX_EARNINGS_INTERVAL_S) if is_same else min_interval_s
             await trio.sleep(REFRESH_INTERVAL_S)
 
     def read(self) -> WorkerStatus:
         counters = self._counters
+        usages = self._measure_processes()
         if not self._summary and self._resources.api.connected:
-            self._summary = tuple(self._summarize())
+            self._summary = tuple(self._summarize(usages))
         peers = None
         transports = {}
         peers_out_of_reach = 0
@@ -108,7 +107,7 @@ class StatusSource:
             summary=self._summary,
             sites=tuple(dict.fromkeys(urlsplit(url).hostname or url for url in reversed(counters.recent_urls))),
             pages=counters.pages,
-            has_urls=bool(counters.recent_urls) or not (counters.pages or self._children),
+            has_urls=bool(counters.recent_urls) or not (counters.pages or usages),
             tasks_failed=counters.tasks_failed,
             bytes_downloaded=counters.bytes_downloaded,
             bytes_shared=counters.bytes_shared,
@@ -127,42 +126,30 @@ class StatusSource:
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,
         )
-        return self._add_usage(status)
+        return self._add_usage(status, usages)
 
-    def _add_usage(self, status: WorkerStatus) -> WorkerStatus:
-        children = self._children
+    def _measure_processes(self) -> list[ProcessUsage]:
+        return [usage for one in self._resources.applications if (usage := one.measure_processes())]
+
+    def _add_usage(self, status: WorkerStatus, usages: Sequence[ProcessUsage]) -> WorkerStatus:
         return msgspec.structs.replace(
             status,
             version=__version__,
-            credit=self._get_credit(),
+            credit=self._credit.credit,
             faults=self._machine.faults,
-            jobs=() if children is None else tuple(self._list_jobs(children)),
+            jobs=tuple(job for usage in usages for job in usage.jobs),
             code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
             left_jobs=len(self._machine.hello.filter.left_jobs) if self._machine.hello.filter else 0,
             tasks_running=self._machine.working,
-            memory_bytes=children and sum(tree.memory_bytes for tree in children.watch.trees.values()),
-            disk_bytes=self._cache.total_bytes + self._result_bytes(),
+            memory_bytes=sum(usage.memory_bytes for usage in usages) if usages else None,
+            disk_bytes=self._cache.total_bytes + self._storage.total_bytes,
             month_bytes=self._cap and self._cap.limit_bytes - self._cap.remaining_bytes,
         )
-
-    def _list_jobs(self, children: Children) -> Iterator[JobStatus]:
-        for presence in children.jobs.values():
-            if processes := tuple(_list_processes(presence, children)):
-                yield JobStatus(
-                    job=presence.job,
-                    requester=presence.requester,
-                    processes=processes,
-                    disk_bytes=self._cache.measure_entries(presence.cached),
-                    downloaded_bytes=presence.downloaded_bytes,
-                    wage_wei=str(wage_wei)
-                    if presence.is_paid and (wage_wei := presence.wage_wei) is not None
-                    else None,
-                )
 
     def _find_state(self) -> tuple[State, str | None, str | None]:
         """Return the state, and any reason for taking no tasks with its remedy."""
         if not self._resources.api.connected:
-            if url := self._resources.foreign_url():
+            if url := self._resources.api.foreign_url:
                 return "offline", f"another swarm now runs at {url}", "ask its operator for a new join link"
             if not self._summary:
                 return "connecting", None, None
@@ -175,11 +162,11 @@ class StatusSource:
             return "paused", "its latest vouchers are pending", "work resumes when the payer's funds are final on chain"
         return "working" if self._machine.working else "idle", None, None
 
-    def _summarize(self) -> Iterator[str]:
+    def _summarize(self, usages: Sequence[ProcessUsage]) -> Iterator[str]:
         settings, api, address = self._settings, self._resources.api, self._resources.identity.address
         name = self._machine.hello.name or "a worker"
         yield f'Joined "{api.settings.swarm.name}" at {api.url} as {name} ({shorten_address(address)}).'
-        yield f"Limits: {', '.join(_list_limits(settings, self._children))}."
+        yield f"Limits: {', '.join(_list_limits(settings, self._machine.concurrency.processes, usages))}."
         for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):
             if hosts:
                 yield f"It {rule} {', '.join(hosts)}."
@@ -200,33 +187,20 @@ class StatusSource:
             yield f"Peers may connect to it on {', '.join(settings.listen) or 'a free port'}."
 
 
-def _list_processes(presence: Presence, children: Children) -> Iterator[ProcessStatus]:
-    def measure(status: ProcessStatus, child: Process | None) -> ProcessStatus:
-        if child is None or (tree := children.watch.trees.get(child)) is None:
-            return status
-        return msgspec.structs.replace(status, cores=round(tree.measure_cores(), 2), memory_bytes=tree.memory_bytes)
-
-    for activity in presence.activities:
-        age_s = int(trio.current_time() - (activity.reserved_at or activity.started_at))
-        process = activity.process or children.watch.list_builds().get(activity)
-        yield measure(ProcessStatus(state=activity.state, function=activity.function, age_s=age_s), process)
-    for child in children.list_idle(presence.job):
-        yield measure(ProcessStatus(state="idle"), child)
-
-
-def _list_limits(settings: WorkerSettings, children: Children | None) -> Iterator[str]:
+def _list_limits(settings: WorkerSettings, processes: int, usages: Sequence[ProcessUsage]) -> Iterator[str]:
     if settings.cores is not None:
         yield number_of(settings.cores, "core")
-    if children is not None:
-        yield f"{number_of(children.size, 'call')} at once"
+    if processes:
+        yield f"{number_of(processes, 'call')} at once"
     if settings.fixed_slots:
         yield f"{settings.fixed_slots} tasks at once"
     else:
         requests = resolve_concurrency(settings, {}).requests
         yield f"{requests} requests at once{' (raise ulimit -n for more)' if requests < settings.concurrency else ''}"
     yield f"{format_bytes(settings.max_disk_bytes)} of disk"
-    if children is not None and children.watch.limits.memory_bytes is not None:
-        yield f"{format_bytes(children.watch.limits.memory_bytes)} of memory for functions"
+    for usage in usages:
+        if usage.max_memory_bytes is not None:
+            yield f"{format_bytes(usage.max_memory_bytes)} of memory for functions"
     rate = settings.bandwidth_bytes_per_s
     yield "any bandwidth" if rate is None else f"{format_bytes(rate)}/s"
     if settings.monthly_traffic_bytes is not None:

@@ -11,17 +11,15 @@ from __future__ import annotations
 import contextlib
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
-import attrs
 import msgspec
 import structlog
 import trio
 from cachetools import LRUCache
 
-from swarm.apps.crawler.web.gate import Gate
 from swarm.content.capture import TaskDeclined
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Reason, TaskId
@@ -103,7 +101,7 @@ class MonthlyCap:
 
 
 class Traffic:
-    """The limits that all requests of a worker share. Each task uses them through its own ``Meter``.
+    """The limits that all requests of a worker share.
 
     Args:
         bytes_per_s: the bandwidth limit, if any.
@@ -235,8 +233,9 @@ def find_oversized(traffic: Traffic | None, task: TaskId) -> str | None:
     return None
 
 
-async def take_within_cap(traffic: Traffic | None, take: Callable[[Result], Awaitable[None]], result: Result) -> None:
-    """Pass a result on to ``take``. If its content does not fit in the cap, its task goes to another worker instead."""
+@contextlib.contextmanager
+def reserve_result(traffic: Traffic | None, result: Result) -> Iterator[Result]:
+    """Hold a part of the cap for a result. If it does not fit, yield one that passes its task to another worker."""
     with contextlib.ExitStack() as reservation:
         if traffic is not None and isinstance(result, Executed):
             size_bytes = sum(ref.size_bytes for ref in result.manifest.new_content_refs())
@@ -250,32 +249,4 @@ async def take_within_cap(traffic: Traffic | None, take: Callable[[Result], Awai
                     result = Failure(
                         grant=result.grant, reason=Reason.WORKER_DECLINED, detail=exc.detail, ran_s=result.ran_s
                     )
-        await take(result)
-
-
-@attrs.define(eq=False)
-class Meter(Gate):
-    """A gate that applies only the traffic limits. Its methods raise ``TaskDeclined`` at the monthly cap."""
-
-    is_metered = True
-
-    traffic: Traffic
-    _prepaid_bytes: float = attrs.field(default=0.0, init=False)
-    _received_bytes: int = attrs.field(default=0, init=False)
-
-    async def enter(self, host: str, *, has_crawl_delay: bool) -> Callable[[], None]:
-        """Implement ``Gate.enter``."""
-        del host, has_crawl_delay
-        prepaid_bytes = await self.traffic.begin()
-        self._prepaid_bytes += prepaid_bytes
-        return self._end
-
-    async def receive(self, size_bytes: int) -> None:
-        """Implement ``Gate.receive``."""
-        prepaid_bytes, self._prepaid_bytes = self._prepaid_bytes, max(0.0, self._prepaid_bytes - size_bytes)
-        self._received_bytes += size_bytes
-        await self.traffic.receive(size_bytes, prepaid_bytes=prepaid_bytes)
-
-    def _end(self) -> None:
-        self.traffic.end(received_bytes=self._received_bytes, unused_bytes=self._prepaid_bytes)
-        self._prepaid_bytes, self._received_bytes = 0.0, 0
+        yield result

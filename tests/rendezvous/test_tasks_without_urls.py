@@ -39,7 +39,9 @@ async def run_with_worker(
     _, stops = trio.open_memory_channel[None](1)
     with open_identity(directory) as identity, trio.fail_after(TEST_TIMEOUT_S):
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(lambda: run(settings, parse_join_link(url), identity, stops=stops, executors=executors))
+            nursery.start_soon(
+                lambda: run(settings, parse_join_link(url), identity, (), stops=stops, say=print, executors=executors)
+            )
             await trio.to_thread.run_sync(requester, abandon_on_cancel=True)
             nursery.cancel_scope.cancel()
 

@@ -28,11 +28,12 @@ from swarm.system.process.settings import ENVIRONMENT_PREFIX
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import TaskBody
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
+from swarm.worker.preparations import MAX_UNUSED_S
 
 #: A worker holds about one second of extra calls. One that waits longer is released, so that another worker can run it.
 MAX_WAIT_S: Final = 2.0
 #: A child that has run calls is stopped after this long without one.
-MAX_IDLE_S: Final = 300.0
+MAX_IDLE_S: Final = MAX_UNUSED_S
 #: A child that its program's next job could take over stays for this long, even if its own job has ended.
 REUSE_WAIT_S: Final = 5.0
 #: While memory allows, there may be this many more children than cores. Each takes some file descriptors.

@@ -24,11 +24,12 @@ from swarm.apps.functions.stamps import Stamps, list_differences
 from swarm.content.call_reports import Undone, encode_report
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import Call, link_parts, name_kind
+from swarm.content.capture import KindLost
 from swarm.content.environment import Kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
+from swarm.executors.base import Execution, TaskFailed, Tools
 from swarm.executors.families import Family
 from swarm.ipfs.cid import LEAF_BYTES, is_raw
 from swarm.model import Reason
@@ -40,7 +41,7 @@ _RESPONSES: Final = msgspec.json.Decoder(Response)
 log = structlog.get_logger()
 
 
-class SourceChanged(TaskDeferred):
+class SourceChanged(KindLost):
     """A new child has another version of a function or a module than the worker offers."""
 
 

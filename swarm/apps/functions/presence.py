@@ -18,8 +18,8 @@ import trio
 from swarm.apps.functions.process import ChildProcess
 from swarm.eth.amounts import compute_wage
 from swarm.executors.base import TaskDeferred
-from swarm.model import JobId
 from swarm.wire.workers import ONE_CORE, Resources
+from swarm.worker.inputs.usage import JobUsage, current_usage
 
 #: The longest time for which a worker takes no tasks after it has interrupted one.
 INTERRUPTED_WAIT_S: Final = 10.0
@@ -77,22 +77,18 @@ class Activity:
 
 
 @attrs.define(eq=False)
-class Presence:
+class Presence(JobUsage):
     """What one job has and does on a worker. It is forgotten some minutes after its last activity.
 
     Attributes:
         requester: None if the root has not named it.
         is_paid: Whether its latest call has a reward.
-        cached: The keys of the inputs and workspaces that it has opened. Other jobs may share them.
         share: The cores that the root has given it. Its prefetched calls must not take those of other jobs.
     """
 
-    job: JobId
     requester: str | None
     activities: list[Activity] = attrs.field(factory=list)
-    cached: set[str] = attrs.field(factory=set)
     has_code: bool = False
-    downloaded_bytes: int = 0
     past_core_s: float = 0.0
     earned_wei: int = 0
     is_paid: bool = False
@@ -116,10 +112,12 @@ class Presence:
         activity = Activity(self, function, is_build)
         self.activities.append(activity)
         token = current_activity.set(activity)
+        usage_token = current_usage.set(self)
         try:
             with activity.scope:
                 yield activity
         finally:
+            current_usage.reset(usage_token)
             current_activity.reset(token)
             self.activities.remove(activity)
             self.active_at = trio.current_time()

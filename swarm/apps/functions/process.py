@@ -6,7 +6,6 @@ import contextlib
 import math
 import os
 import shutil
-import signal
 import socket
 import tempfile
 from functools import partial
@@ -24,15 +23,13 @@ from swarm.executors.base import Tools
 from swarm.model import Reason
 from swarm.system.process.frames import LENGTHS, encode_frame
 from swarm.system.process.platform import SIGNAL_BASE, read_resident_bytes
-from swarm.system.process.portable import HANGUP_SIGNAL
+from swarm.system.process.portable import STOP_SIGNALS
 from swarm.system.text.exits import describe_exit
 
 RECEIVE_BYTES: Final = 1024 * 1024
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024
-#: A batch scheduler or a shutdown sends these to every process, in any order.
-STOP_SIGNALS: Final = (signal.SIGTERM, HANGUP_SIGNAL)
-#: After one of them has ended a process, the failure is held for this long, in case the worker gets the signal too.
+#: After a stop signal has ended a process, the failure is held for this long, in case the worker gets the signal too.
 STOP_WAIT_S: Final = 2.0
 
 

@@ -122,10 +122,16 @@ def _check_options(job: JobDefinition, *, as_json: bool) -> None:
 def _check_spec(kind: str, spec: Mapping[str, Any]) -> None:
     """Reject an invalid spec early, because it would fail every task of the job."""
     from swarm.executors.base import TaskFailed
-    from swarm.executors.registry import check_spec
+    from swarm.executors.noop import Noop
 
     try:
-        check_spec(kind, spec)
+        if kind == "noop":
+            Noop.read(spec)
+        else:
+            from swarm.apps.crawler.executors.table import EXECUTORS
+
+            if kind in EXECUTORS:  # the specs of plugins are not checked
+                EXECUTORS[kind].read(spec)
     except TaskFailed as exc:
         if names_unknown_field(exc.detail) and not (kind == "fetch" and "extract" in spec):
             # Newer workers may support the field.

@@ -40,9 +40,9 @@ from swarm.system.process.command_line import Command, print_error
 from swarm.system.text import shell
 
 if TYPE_CHECKING:
+    from swarm.apps.crawler.executors.renderer import Renderer
     from swarm.apps.crawler.parsing.parser import Parser
     from swarm.apps.crawler.web.gate import Gate
-    from swarm.executors.base import Renderer
     from swarm.wire import RequestOptions
 
 #: The fields to show if none is requested.

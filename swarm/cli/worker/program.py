@@ -19,6 +19,7 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
+from swarm.apps.table import list_worker_applications
 from swarm.cli.worker.options import data_option, describe_options, has_default_data, load_settings
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
@@ -187,7 +188,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     described = None
     if click.get_current_context().obj != _LOCAL:
         described = describe_options(settings, options, os.environ)
-    import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start")
+    _preload(settings)
     from swarm.cli.worker.display import WorkerDisplay, describe_worker_event
     from swarm.system.process.logs import configure, configure_screen
     from swarm.system.process.screen import open_screen
@@ -209,7 +210,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     elif link == "-":
         from swarm.apps.crawler.parsing.parser_client import ParserProcess
 
-        import_lean("httpcore", "swarm.apps.crawler.executors.crawl")  # preload while waiting for the link
+        import_lean("httpcore")  # preload while waiting for the link
         link = sys.stdin.readline()
         if not any((settings.tasks, settings.local_pool, settings.cores)):  # these start a parser at their first page
             parser = ParserProcess()  # any earlier, it would compete with a local root that is starting
@@ -228,12 +229,19 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         start(
             settings,
             link,
+            list_worker_applications(settings, parser_process=parser),
             say=say,
-            parser_process=parser,
             show_status=show_status,
             options=described,
             is_default_data=has_default_data(options),
         )
+
+
+def _preload(settings: WorkerSettings) -> None:
+    """Import the worker and its applications in the quickest way, before the link is read."""
+    import_lean("httpx", "structlog", KECCAK_BACKEND, "swarm.worker.start", "swarm.apps.functions.worker.application")
+    if settings.crawl:
+        import_lean("swarm.apps.crawler.worker.application")
 
 
 @contextlib.contextmanager

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import click
 
+from swarm.apps.table import list_worker_applications
 from swarm.cli.worker.display import describe_worker_event
 from swarm.cli.worker.link import last_swarm
 from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
@@ -149,7 +150,14 @@ def _join(settings: WorkerSettings, link: str | None, given: Mapping[str, Any]) 
             configure(level="warning")
         else:
             configure_screen(screen, describe_worker_event, level=settings.log_level)
-        start(settings, link, say=click.echo, options=options, on_joined=has_joined.set)
+        start(
+            settings,
+            link,
+            list_worker_applications(settings),
+            say=click.echo,
+            options=options,
+            on_joined=has_joined.set,
+        )
     if not has_joined.is_set():  # a signal stopped it
         raise click.Abort
 

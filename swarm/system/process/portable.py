@@ -33,6 +33,8 @@ else:
     CONNECTION_IN_PROGRESS: Final = errno.EINPROGRESS
     HANGUP_SIGNAL: Final = signal.SIGHUP
 
+#: A batch scheduler or a shutdown sends these to every process, in any order.
+STOP_SIGNALS: Final = (signal.SIGTERM, HANGUP_SIGNAL)
 _PRIVATE_DIRECTORY: Final = 0o700
 #: The errors of a file system without ``F_FULLFSYNC``, such as a network share.
 _UNSUPPORTED_ERRNOS: Final = (errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOTTY, errno.EINVAL)

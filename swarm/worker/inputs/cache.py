@@ -26,7 +26,6 @@ import attrs
 import structlog
 import trio
 
-from swarm.apps.functions.presence import get_activity
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
@@ -41,6 +40,7 @@ from swarm.worker.inputs.blocks import BlockFile, list_leaves
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot
 from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree, recall_size
+from swarm.worker.inputs.usage import get_usage
 
 log = structlog.get_logger()
 
@@ -353,7 +353,7 @@ class InputCache:
     def _use(self, key: str) -> None:
         self._entries.move_to_end(key)
         self._entries[key].users += 1
-        get_activity().presence.cached.add(key)
+        get_usage().cached.add(key)
 
     def _release(self, entry: _Entry) -> None:
         entry.users -= 1

@@ -20,7 +20,6 @@ import attrs
 import structlog
 import trio
 
-from swarm.apps.functions.presence import get_activity
 from swarm.errors import ClosedError, SwarmError, UnreachableError
 from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.ipfs.cid import LEAF_BYTES
@@ -29,6 +28,7 @@ from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
 from swarm.system.net.backoff import backoff
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.root import RootSource
+from swarm.worker.inputs.usage import get_usage
 from swarm.worker.preparations import get_progress
 from swarm.worker.traffic import Traffic
 
@@ -152,7 +152,7 @@ class Download:
         await self._file.write(cid, block)
         self._received_bytes[counter] += len(block)
         self._on_received(len(block))
-        get_activity().presence.downloaded_bytes += len(block)
+        get_usage().downloaded_bytes += len(block)
         get_progress().add_received(len(block))
         if self._traffic is not None:
             await self._traffic.receive(len(block), prepaid_bytes=0.0)

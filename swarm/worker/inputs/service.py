@@ -11,7 +11,6 @@ import msgspec
 import trio
 from cachetools import TTLCache
 
-from swarm.apps.functions.presence import get_activity
 from swarm.content.calls import Call
 from swarm.content.manifest import ContentRef
 from swarm.errors import PeerError
@@ -26,6 +25,7 @@ from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.download import Download, InputPeers
 from swarm.worker.inputs.root import InputApi, RootSource
+from swarm.worker.inputs.usage import get_usage
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.preparations import Preparations, Progress
 from swarm.worker.traffic import Traffic
@@ -111,7 +111,7 @@ class Inputs:
         if len(block) != ref.size_bytes:
             raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} does not have its declared size", retryable=False)
         self._on_received(len(block))
-        get_activity().presence.downloaded_bytes += len(block)
+        get_usage().downloaded_bytes += len(block)
         if self._traffic is not None:
             await self._traffic.receive(len(block), prepaid_bytes=0.0)
         return block
@@ -129,7 +129,7 @@ class Inputs:
                 await file.copy_from(other)
             await self._copy_results(file)
         if file.missing:
-            job = get_activity().presence.job
+            job = get_usage().job
             with self._preparations.track(Progress(FILES, {job} if job else set())):
                 await Download(file, source, self._get_peers, self._traffic, self._on_received).run()
 

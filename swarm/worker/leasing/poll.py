@@ -62,8 +62,7 @@ async def poll_loop(
     wake: Wake,
     clock: Callable[[], float],
     stats: Callable[[], Stats],
-    reconnected: Callable[[], None] = lambda: None,
-    on_response: Callable[[PollResponse], None] = lambda _: None,
+    reconnected: Callable[[], None] | None = None,
 ) -> None:
     """Poll whenever a poll is due, until cancelled. ``reconnected`` is called for each new session.
 
@@ -75,7 +74,8 @@ async def poll_loop(
         if api.sessions != sessions:
             sessions = api.sessions
             machine.reconnected()
-            reconnected()
+            if reconnected is not None:
+                reconnected()
         request = machine.next_poll(clock(), stats=stats)
         if request is None:
             await wake.wait(machine.wait_s(clock()))
@@ -96,7 +96,6 @@ async def poll_loop(
         else:
             machine.resume(DUPLICATE_IDENTITY.code)
             machine.faults = _report_faults(machine.faults, response)
-            on_response(response)
             boot = machine.boot
             apply(machine.handle_response(response, clock()))
             if machine.boot != boot:

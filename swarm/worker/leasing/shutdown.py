@@ -16,7 +16,7 @@ from typing import Final
 import structlog
 import trio
 
-from swarm.apps.functions.process import STOP_SIGNALS
+from swarm.system.process.portable import STOP_SIGNALS
 from swarm.system.text.counts import number_of
 from swarm.system.text.durations import age
 from swarm.wire.workers import DUPLICATE_IDENTITY

@@ -113,7 +113,6 @@ class Hooks:
         keep_waiting: frees the slot of a result that waits for room. Returns False if its lease is ending.
         hold: stops the worker from requesting tasks, given a reason.
         resume: lifts that hold.
-        handle_local_failure: releases a failed task and returns True if the worker itself caused the failure.
         succeeded: records a successful execution.
         batch_wait_s: returns how long a result should wait for others to join its batch, given its run time.
         uploaded: signals that a batch has been uploaded and its reports are queued.
@@ -129,7 +128,6 @@ class Hooks:
     abandon: Callable[[int], None]
     hold: Callable[[str], None]
     resume: Callable[[str], None]
-    handle_local_failure: Callable[[Failure], bool]
     succeeded: Callable[[Executed], None]
     batch_wait_s: Callable[[float], float] = lambda _ran_s: 0.0
     uploaded: Callable[[], None] = lambda: None
@@ -226,8 +224,6 @@ class Uploads:
 
     async def _add_failure(self, result: Failure) -> None:
         self._storage.release(result.grant.fence)
-        if self._hooks.handle_local_failure(result):
-            return
         failed = Failed(
             task=result.grant.task.id,
             fence=result.grant.fence,

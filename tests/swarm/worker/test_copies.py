@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+from types import SimpleNamespace
 
 import trio
 
@@ -33,7 +34,7 @@ async def test_only_content_that_nothing_else_needs_is_dropped_after_a_restart(t
                 return DeletedJobs(deleted, 1)
 
             with trio.CancelScope() as scope:
-                await copies.run(list_deleted, lambda: 0)
+                await copies.run(SimpleNamespace(list_deleted_jobs=list_deleted), lambda: 0)
 
         async with open_journal(None, clock=trio.current_time) as journal:
             copies = JobCopies(tmp_path, blocks, storage, cache, journal)
@@ -55,7 +56,7 @@ async def test_deletions_are_listed_again_after_a_restore(tmp_path, autojump_clo
 
     with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(100):
         copies = JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None)
-        await copies.run(list_deleted, lambda: len(cursors) // 2)
+        await copies.run(SimpleNamespace(list_deleted_jobs=list_deleted), lambda: len(cursors) // 2)
 
     assert cursors == [0, 7, 0, 7]
 
@@ -68,6 +69,8 @@ async def test_a_short_lived_worker_reads_every_page_of_deletions(tmp_path, auto
         return DeletedJobs(("job",), cursor + 1) if cursor < 2 else DeletedJobs((), cursor)
 
     with contextlib.closing(BlockStore(tmp_path, max_bytes=None)) as blocks, trio.move_on_after(10):
-        await JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None).run(list_deleted, lambda: 0)
+        await JobCopies(tmp_path, blocks, Storage(blocks, owed=list), None, None).run(
+            SimpleNamespace(list_deleted_jobs=list_deleted), lambda: 0
+        )
 
     assert cursors == [0, 1, 2]

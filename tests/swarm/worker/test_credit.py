@@ -18,8 +18,8 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
         asked_at.append(trio.current_time())
         return CreditView(tasks=int(trio.current_time() > 20), time_s=0, name=name)
 
-    api = SimpleNamespace(connected=True, sessions=1)
-    watch = CreditWatch(SimpleNamespace(api=api, update_credit=update_credit), "Ada", counters)
+    api = SimpleNamespace(connected=True, sessions=1, update_credit=update_credit)
+    watch = CreditWatch(api, "Ada", counters)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         await trio.sleep(10)
@@ -37,8 +37,8 @@ async def test_refusal_is_logged_once_and_the_next_session_asks_again(autojump_c
             raise ApiError("forbidden", "this name is hidden", status=403)
         return CreditView(tasks=0, time_s=0, name=name)
 
-    api = SimpleNamespace(connected=True, sessions=1)
-    watch = CreditWatch(SimpleNamespace(api=api, update_credit=update_credit), "Ada", SimpleNamespace(tasks_done=1))
+    api = SimpleNamespace(connected=True, sessions=1, update_credit=update_credit)
+    watch = CreditWatch(api, "Ada", SimpleNamespace(tasks_done=1))
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch.run)

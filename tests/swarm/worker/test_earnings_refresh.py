@@ -14,10 +14,10 @@ def test_earnings_are_refreshed_once_after_the_last_task():
     async def fetch():
         asked_at.append(trio.current_time())
 
-    api = SimpleNamespace(connected=True, settings=SimpleNamespace(ethereum=object()))
+    api = SimpleNamespace(connected=True, settings=SimpleNamespace(ethereum=object()), fetch_earnings=fetch)
     counters = SimpleNamespace(tasks_done=0)
-    resources = SimpleNamespace(api=api, fetch_earnings=fetch)
-    unused = dict.fromkeys(["settings", "machine", "p2p", "root_peer", "children", "cache", "cap", "result_bytes"])
+    resources = SimpleNamespace(api=api)
+    unused = dict.fromkeys(["settings", "machine", "p2p", "root_peer", "cache", "cap", "storage", "credit"])
     source = StatusSource(resources=resources, counters=counters, clock=trio.current_time, **unused)
 
     async def work():

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,6 +14,7 @@ from trio.testing import MockClock
 
 from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.sites import open_site, redirect, reply
+from swarm.apps.crawler.worker.meter import Meter
 from swarm.content.capture import TaskDeclined
 from swarm.errors import ConfigurationError
 from swarm.system.net.byte_counts import ByteCounter
@@ -23,11 +23,11 @@ from swarm.system.process.settings import load
 from swarm.system.text.hours import parse_window
 from swarm.wire import RequestOptions
 from swarm.wire.workers import Stall, TaskFilter
-from swarm.worker.execute import execute
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.results import Executed
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.traffic import SAVE_STEP, Meter, MonthlyCap, Traffic, find_oversized, take_within_cap
+from swarm.worker.slots import Slots
+from swarm.worker.traffic import SAVE_STEP, MonthlyCap, Traffic, find_oversized, reserve_result
 from tests.swarm.apps.crawler.web.test_fetcher import open_test_fetcher
 from tests.swarm.worker.leasing.test_leasing import Harness
 from tests.swarm.worker.test_work import running_worker
@@ -147,12 +147,16 @@ async def test_a_task_whose_result_did_not_fit_is_declined_without_running_again
     async def take(result: Any) -> None:
         results.append(result)
 
-    await take_within_cap(traffic, take, Executed(grant=grant, manifest=manifest, ran_s=60.0))
+    with reserve_result(traffic, Executed(grant=grant, manifest=manifest, ran_s=60.0)) as result:
+        results.append(result)
     send, grants = trio.open_memory_channel(1)
     with send:
         send.send_nowait(grant)
-    unused = dict.fromkeys(("executors", "tools", "versions", "executions", "clock"))
-    await execute(grants, take, begin=lambda *_: True, find_objection=partial(find_oversized, traffic), **unused)
+    unused = dict.fromkeys(("executors", "tools", "executions", "storage", "clock"))
+    machine = SimpleNamespace(started=lambda *_: True)
+    await Slots(machine=machine, uploads=SimpleNamespace(take=take), traffic=traffic, applications=(), **unused).run(
+        grants
+    )
     assert [(one.reason, one.ran_s) for one in results] == [("worker_declined", 60.0), ("worker_declined", 0.0)]
     assert find_oversized(traffic, "another") is None
 

@@ -2,10 +2,9 @@
 
 import trio
 
-from swarm.apps.functions.children import MAX_IDLE_S
 from swarm.protocol.poll import PollRequest, PollResponse, Released
 from swarm.wire.preparations import FILES, PACKAGES, PreparationView, summarize_preparations
-from swarm.worker.preparations import GRACE_S, MIN_AGE_S, PreparationReporter, Preparations, Progress
+from swarm.worker.preparations import GRACE_S, MAX_UNUSED_S, MIN_AGE_S, PreparationReporter, Preparations, Progress
 
 REQUEST = PollRequest(boot="boot-one", n=1, free=1, released=(Released("task", 1),))
 
@@ -43,7 +42,7 @@ async def test_a_build_lasts_until_shortly_after_its_job(autojump_clock):
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reporter.run, lambda: nursery.start_soon(reporter.poll, REQUEST))
         with progress.scope, preparations.track(progress):
-            await trio.sleep(2 * MAX_IDLE_S)
+            await trio.sleep(2 * MAX_UNUSED_S)
             root.ended_jobs = ("job",)
             await trio.sleep(2 * GRACE_S)
         nursery.cancel_scope.cancel()

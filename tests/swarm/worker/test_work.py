@@ -25,8 +25,10 @@ from harness.memory_api import MemoryApi, MemoryIpfs
 from harness.patience import TEST_TIMEOUT_S
 from swarm import __version__
 from swarm.apps.crawler.parsing.parser import open_parser
+from swarm.apps.crawler.worker.application import Crawler, Web
 from swarm.apps.crawler.worker.network_check import NetworkCheck
 from swarm.apps.crawler.worker.site_check import CHECK_EVERY
+from swarm.apps.functions.worker.application import Functions
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import ApiError, IpfsUnreachable
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
@@ -139,25 +141,32 @@ async def running_worker(
         fetched(url)
         raise TaskFailed("connect", url)
 
+    async def list_sitemaps(url: str, **_: object) -> tuple[str, ...]:
+        return ()
+
     async def probe(host: str, port: int) -> bool:
         return is_online()
 
+    if reserve_space is not None:
+        api.reserve_space = reserve_space
+
     async def run() -> None:
         async with open_journal(path / "journal.db", clock=lambda: 0.0) as journal, open_parser() as parser:
+            crawler = Crawler()
+            fetcher = SimpleNamespace(get=fetch, sitemaps=list_sitemaps)
+            crawler.web = Web(fetcher=fetcher, parser=parser, network=NetworkCheck(probe))
+            executors = load_executors({"scripted": executor}, plugins=())
+            executors.add_built_in(crawler.executors)
             resources = Resources(
                 identity=ALICE,
                 api=api,
                 journal=journal,
                 blocks=BlockStore(path / "blocks", max_bytes=settings.get("max_disk_bytes", 10**9)),
-                executors=load_executors({"scripted": executor}, plugins=()),
-                fetch=fetch,
-                learn=lambda _: None,
-                parser=parser,
+                executors=executors,
+                applications=[crawler, Functions()],
                 open_uploader=lambda: ipfs,
                 send_bundle=send_bundle,
-                reserve_space=reserve_space,
                 rng=random.Random(1),
-                network=NetworkCheck(probe),
             )
             worker_settings = WorkerSettings(**({"p2p": False, "slots": 3} | settings))
             await work(worker_settings, resources, stops=stops, say=output.append, clock=clock)

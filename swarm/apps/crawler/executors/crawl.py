@@ -42,6 +42,7 @@ from swarm.content.outlinks import MAX_LINKS, Fingerprint, Outlinks
 from swarm.content.previous import GONE_STATUS, PreviousPage
 from swarm.executors.base import Capture, Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.details import MAX_DETAIL_CHARS
+from swarm.executors.families import PAGE
 from swarm.executors.spec import read_spec
 from swarm.model import Reason, is_retryable
 from swarm.wire import Count, Glob, TaskBody
@@ -91,6 +92,7 @@ class Crawl:
     """The executor for ``crawl-page`` tasks."""
 
     version = VERSIONS["crawl-page"]
+    family = PAGE
 
     def __init__(self) -> None:
         self._notices = NoticeCheck()

@@ -13,13 +13,14 @@ import trio
 
 from swarm.apps.crawler.access.direct import log_in_directly, open_direct_fetcher
 from swarm.apps.crawler.browser.model import BrowserSettings, RenderedPage, RenderOptions
+from swarm.apps.crawler.executors.renderer import Renderer
 from swarm.apps.crawler.extract.login_page import LoginPage, read_login_page
 from swarm.apps.crawler.parsing.parser import Parser
 from swarm.apps.crawler.web.cookies import Cookies
 from swarm.apps.crawler.web.fetcher import FetchSettings
 from swarm.apps.crawler.web.gate import Gate
 from swarm.content.login import UNVERIFIED_CAUSE, UNVERIFIED_REMEDY
-from swarm.executors.base import Capture, Renderer
+from swarm.executors.base import Capture
 from swarm.wire import RequestOptions
 
 Fetch = Callable[[str], Awaitable[Capture]]

@@ -15,6 +15,7 @@ from msgspec import Meta
 from swarm.apps.crawler.executors.each_url import outcome_of
 from swarm.content.sealing import KEY_BYTES, seal
 from swarm.executors.base import Execution, TaskFailed, Tools
+from swarm.executors.families import PAGE
 from swarm.executors.spec import Spec, read_spec
 from swarm.model import Reason
 from swarm.wire import TaskBody
@@ -31,6 +32,7 @@ class Exchange:
     """The executor for ``exchange`` tasks."""
 
     version = "1"
+    family = PAGE
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> ExchangeSpec:

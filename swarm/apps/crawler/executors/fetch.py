@@ -19,6 +19,7 @@ from swarm.apps.crawler.executors.render import read_page
 from swarm.apps.crawler.parsing.parser import Parsed
 from swarm.content.manifest import UrlOutcome
 from swarm.executors.base import Capture, Execution, Tools
+from swarm.executors.families import PAGE
 from swarm.executors.spec import HttpStatus, read_spec
 from swarm.wire import TaskBody
 
@@ -35,6 +36,7 @@ class Fetch(ListExecutor):
     """The executor for ``fetch`` tasks."""
 
     version = "1"
+    family = PAGE
 
     @staticmethod
     def read(spec: Mapping[str, Any]) -> FetchSpec:

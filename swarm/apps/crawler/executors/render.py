@@ -18,6 +18,7 @@ from msgspec import Meta
 
 from swarm.apps.crawler.browser.model import RenderedPage, RenderOptions
 from swarm.apps.crawler.executors.login import check_login
+from swarm.apps.crawler.executors.renderer import Renderer
 from swarm.apps.crawler.extract import analyses
 from swarm.apps.crawler.extract.render_policy import list_relevant_problems, list_row_doubts
 from swarm.apps.crawler.parsing.parser import Parsed, Parser
@@ -25,7 +26,7 @@ from swarm.content.capture import TaskDeclined
 from swarm.content.login import LOGIN_REQUIRED
 from swarm.content.outlinks import Outlinks
 from swarm.errors import MalformedInput
-from swarm.executors.base import Capture, Renderer, TaskFailed
+from swarm.executors.base import Capture, TaskFailed
 from swarm.executors.spec import Spec
 from swarm.system.net.urls import canonical
 

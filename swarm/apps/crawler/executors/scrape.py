@@ -25,6 +25,7 @@ from swarm.apps.crawler.parsing.parser import ensure_parser
 from swarm.content.manifest import UrlOutcome
 from swarm.errors import MalformedInput
 from swarm.executors.base import Capture, Execution, TaskFailed, Tools
+from swarm.executors.families import PAGE
 from swarm.executors.spec import HttpStatus, read_spec
 from swarm.model import Reason
 from swarm.wire import TaskBody
@@ -74,6 +75,7 @@ class Scrape(ListExecutor):
     """The executor for ``scrape`` tasks."""
 
     version = VERSIONS["scrape"]
+    family = PAGE
 
     @cached_property
     def _notices(self) -> NoticeCheck:

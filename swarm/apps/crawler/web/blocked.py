@@ -8,16 +8,12 @@ A plain 403 concerns one page, unless ``swarm.apps.crawler.worker.site_check`` f
 from __future__ import annotations
 
 import email.utils
-import math
 from collections.abc import Mapping
 from datetime import UTC
 from typing import Final
 
-from swarm.content.capture import TaskFailed
+from swarm.content.capture import TaskFailed, clamp_retry_after
 from swarm.model import Reason
-
-#: ``Retry-After`` is honoured up to one day. Beyond that, the root's own backoff applies.
-MAX_RETRY_AFTER_S: Final = 86_400.0
 
 _IMPERVA: Final = b"Incapsula incident ID"
 #: Headers that mark a challenge response, with their values. An empty set matches any value.
@@ -102,11 +98,6 @@ def retry_after(headers: Mapping[str, str], *, now: float) -> float | None:
     except (ValueError, OverflowError):
         return None
     return clamp_retry_after(wait_s)
-
-
-def clamp_retry_after(wait_s: float) -> float | None:
-    """Clamp a requested delay to the allowed range. Return None if it is not finite."""
-    return min(max(wait_s, 0.0), MAX_RETRY_AFTER_S) if math.isfinite(wait_s) else None
 
 
 def _response_time(headers: Mapping[str, str], now: float) -> float:

@@ -38,7 +38,7 @@ from swarm.apps.crawler.web.preferences import (
     read_usage,
 )
 from swarm.apps.crawler.web.refresh import refresh_of
-from swarm.apps.crawler.web.response import BodyWriter, Caps
+from swarm.apps.crawler.web.response import Caps
 from swarm.apps.crawler.web.robots import LONG_RULES_CHARS, ROBOTS_PATH, RobotsRules
 from swarm.apps.crawler.web.robots_source import (
     ROBOTS_UNAVAILABLE,
@@ -49,7 +49,7 @@ from swarm.apps.crawler.web.robots_source import (
 )
 from swarm.apps.crawler.web.signature import RequestSigner
 from swarm.apps.crawler.web.transfer import Hop, RequestParts, canonical_or_refused, get_once, resolve_route
-from swarm.content.capture import Capture, SiteOptedOut, TaskDeclined, TaskDeferred, TaskFailed
+from swarm.content.capture import BodyWriter, Capture, SiteOptedOut, TaskDeclined, TaskDeferred, TaskFailed
 from swarm.content.manifest import MAX_HEADS_CHARS, STORED_HEADERS, ContentRef, ResponseHead
 from swarm.errors import MalformedInput
 from swarm.model import AGENT, Address, Reason, is_retryable

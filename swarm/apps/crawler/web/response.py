@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Awaitable, Callable
-from typing import Final, Protocol
+from typing import Final
 
 import anyio
 import attrs
@@ -15,7 +15,7 @@ from swarm.apps.crawler.web.connection import Connection
 from swarm.apps.crawler.web.gate import OPEN, SMALL_BODY_BYTES
 from swarm.apps.crawler.web.head import END_OF_HEAD, Head, ProtocolError, parse_head
 from swarm.apps.crawler.web.inflate import Inflater
-from swarm.content.capture import TaskFailed
+from swarm.content.capture import BodyWriter, TaskFailed
 from swarm.content.manifest import ContentRef
 from swarm.model import Reason
 
@@ -25,16 +25,6 @@ WITHOUT_BODY: Final = frozenset({204, 304})
 _SWITCHING_PROTOCOLS: Final = 101
 #: A body is handed to a ``BodyWriter`` in pieces of this size. A smaller body stays in memory.
 STREAMED_PIECE_BYTES: Final = 1024 * 1024
-
-
-class BodyWriter(Protocol):
-    """The destination of a body that is too large to keep in memory."""
-
-    async def write(self, data: bytes) -> None:
-        """Store the next piece."""
-
-    async def finish(self) -> ContentRef:
-        """Return the reference to the whole body."""
 
 
 @attrs.define(kw_only=True)

@@ -22,6 +22,7 @@ import trio
 from msgspec.structs import replace
 
 from swarm.apps.crawler.web.gate import OPEN, SMALL_BODY_BYTES, Gate
+from swarm.apps.crawler.worker.meter import Meter
 from swarm.model import TaskId
 from swarm.protocol.poll import Grant, HostTerms
 from swarm.system.net.token_bucket import TokenBuckets
@@ -30,7 +31,7 @@ from swarm.worker.leasing.effects import Effect, StopReason
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.host_limit import HostLimit
 from swarm.worker.leasing.state_machine import StateMachine
-from swarm.worker.traffic import Meter, Traffic
+from swarm.worker.traffic import Traffic
 
 log = structlog.get_logger()
 

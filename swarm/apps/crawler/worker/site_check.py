@@ -18,12 +18,13 @@ import trio
 from cachetools import LRUCache
 
 from swarm.apps.crawler.web.cookies import Cookies
+from swarm.apps.crawler.worker.meter import Meter
 from swarm.content.capture import Capture, TaskDeferred, TaskFailed
 from swarm.content.login import has_credentials
 from swarm.model import JobId, Reason
 from swarm.system.net.urls import origin_of
 from swarm.wire import RequestOptions, TaskBody
-from swarm.worker.traffic import Meter, Traffic
+from swarm.worker.traffic import Traffic
 
 #: A site is checked after this many consecutive 403 responses, and at its first one if it has served pages before.
 CHECK_EVERY: Final = 10

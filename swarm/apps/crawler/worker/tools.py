@@ -1,4 +1,4 @@
-"""Construction of the ``Tools`` that an executor uses to fetch pages and store content for one grant."""
+"""The crawler's part of the ``Tools`` for a grant."""
 
 from __future__ import annotations
 
@@ -10,26 +10,22 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import trio
 
+from swarm.apps.crawler.executors.renderer import Renderer
 from swarm.apps.crawler.web.cookies import Cookies
 from swarm.apps.crawler.web.fetcher import Fetcher, FetchSettings, open_fetcher
-from swarm.apps.crawler.web.gate import Gate
 from swarm.apps.crawler.web.own_request import PLAIN
-from swarm.apps.crawler.worker.cookies import GetSession, SaveCookies, SharedCookies
+from swarm.apps.crawler.worker.cookies import SharedCookies
+from swarm.apps.crawler.worker.limiter import RequestLimiter
 from swarm.apps.crawler.worker.rendering import SharedBrowser
 from swarm.apps.crawler.worker.robots import RobotsClient
 from swarm.apps.crawler.worker.signing_key import request_signer
-from swarm.content.losses import LossLog
-from swarm.content.manifest import ContentRef
-from swarm.executors.base import Capture, Conditions, NegotiatingFetch, Renderer, TaskFailed, Tools, reject_input
-from swarm.model import PURPOSE_KINDS, Address, Reason
+from swarm.executors.base import Capture, Conditions, NegotiatingFetch, TaskFailed, Tools
+from swarm.model import PURPOSE_KINDS
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
 from swarm.wire import REQUEST_DIGEST_KEY
 from swarm.worker.api.client import ApiClient
-from swarm.worker.dispatch import Counters
-from swarm.worker.inputs.service import Inputs
-from swarm.worker.outbox.files import store_file
-from swarm.worker.outbox.storage import Storage
+from swarm.worker.application import Services
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
@@ -71,148 +67,98 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
     )
 
 
-def cache_robots_rules(fetcher: Fetcher, grant: Grant) -> None:
-    """Cache the robots.txt rules included in a grant, which saves a request to the root."""
-    if grant.robots is not None:
-        fetcher.cache_robots(grant.task.urls[0], grant.robots, fresh_s=GRANTED_RULES_FRESH_S)
-
-
-def tools_for(
-    get: Callable[..., Awaitable[Capture]],
-    learn: Callable[[Grant], None],
-    parser: Parser,
-    storage: Storage,
-    counters: Counters,
-    *,
-    worker: Address,
-    max_bytes: int,
-    check_lease: Callable[[int], None] = lambda _: None,
-    sitemaps: Callable[..., Awaitable[tuple[str, ...]]] | None = None,
-    save_cookies: SaveCookies | None = None,
-    gate_for: Callable[[Grant], Gate] | None = None,
-    get_session: GetSession | None = None,
-    browser: SharedBrowser | None = None,
-    inputs: Inputs | None = None,
-    can_fetch: Callable[[str], bool] = lambda _: True,
-) -> Callable[[Grant], Tools]:
-    """Return a factory that builds the tools for a grant.
+class PageTools:
+    """The tools that fetch, render and parse pages.
 
     Args:
-        get: downloads a page through the SSRF guard, like ``Fetcher.get``.
-        learn: caches the robots.txt rules included in a grant.
-        parser: runs selectors on pages. Its processes are reused across tasks.
-        storage: stores the content.
-        counters: updated for each request.
-        worker: the worker's address.
-        max_bytes: the storage capacity. Larger content can never fit, so its task fails instead of waiting.
-        check_lease: called with the fence before each request. It stops the execution if the lease has expired, for
-            example during a root outage or system suspend.
-        sitemaps: returns the sitemaps listed in the robots.txt of a URL's site.
-        save_cookies: updates the cookie jar of a task's job.
-        get_session: returns the login session of a task's job.
-        gate_for: returns the gate that limits a grant's requests.
         browser: renders pages, if the owner has turned that on.
-        inputs: opens the inputs of tasks.
-        can_fetch: returns whether the tasks of a kind get the tools that fetch, render and parse pages.
     """
 
-    async def fetch(fence: int, url: str, *conditions: Conditions, **kwargs: object) -> Capture:
-        check_lease(fence)
-        await trio.lowlevel.checkpoint_if_cancelled()
-        counters.requests_sent += 1
-        try:
-            capture = await get(url, *conditions, **kwargs)
-        except TaskFailed:
-            counters.requests_failed += 1
-            raise
-        counters.bytes_downloaded += capture.stored_body.size_bytes if capture.stored_body else len(capture.body)
-        return capture
+    def __init__(
+        self,
+        services: Services,
+        fetcher: Fetcher,
+        parser: Parser,
+        browser: SharedBrowser | None,
+        limiter: RequestLimiter,
+    ) -> None:
+        self._services: Final = services
+        self._counters: Final = services.counters
+        self._fetcher: Final = fetcher
+        self._parser: Final = parser
+        self._browser: Final = browser
+        self._limiter: Final = limiter
+        self._get_watch: Final = lru_cache(self._create_watch)
 
-    async def render(
-        browser: SharedBrowser, grant: Grant, response: Capture, options: RenderOptions, **kwargs: object
-    ) -> RenderedPage:
-        check_lease(grant.fence)
-        page = await browser.render(response, options, context=grant.task.job, **kwargs)
-        counters.requests_sent += sum(page.requests.values())
-        return page
-
-    def check_size(size_bytes: int) -> None:
-        if size_bytes > max_bytes:
-            raise TaskFailed(Reason.TOO_LARGE, f"{size_bytes} bytes exceeds this worker's storage limit of {max_bytes}")
-
-    async def store_all(fence: int, *contents: bytes) -> list[ContentRef]:
-        check_size(max(map(len, contents)))
-        return await storage.store_all(fence, *contents)
-
-    async def store(fence: int, data: bytes) -> ContentRef:
-        (ref,) = await store_all(fence, data)
-        return ref
-
-    @lru_cache
-    def get_watch(_job: str) -> LoginWatch:
-        from swarm.apps.crawler.worker.login_watch import LoginWatch
-
-        return LoginWatch(parser)
-
-    def build_tools(grant: Grant) -> Tools:
-        build = partial(
-            Tools,
-            store=partial(store, grant.fence),
-            store_all=partial(store_all, grant.fence),
-            worker=worker,
-            fence=grant.fence,
-            open_writer=partial(storage.open_writer, grant.fence, check_size),
-            open_input=reject_input if inputs is None else partial(inputs.open, grant.task),
-            open_directory=reject_input if inputs is None else partial(inputs.open, grant.task, is_directory=True),
-            read_input=None if inputs is None else partial(inputs.read, grant.task),
-            store_file=partial(store_file, storage, grant.fence),
-        )
-        if not can_fetch(grant.task.kind):
-            return build(fetch=_reject_fetch)
-        return add_page_tools(grant, build)
-
-    def add_page_tools(grant: Grant, build: Callable[..., Tools]) -> Tools:
-        learn(grant)
-        if REQUEST_DIGEST_KEY in grant.task.spec:
+    def add(self, grant: Grant, tools: Tools) -> Tools:
+        """Return a copy of a grant's tools that includes these."""
+        task, browser = grant.task, self._browser
+        if grant.robots is not None:  # this saves a request to the root
+            self._fetcher.cache_robots(task.urls[0], grant.robots, fresh_s=GRANTED_RULES_FRESH_S)
+        if REQUEST_DIGEST_KEY in task.spec:
             detail = "a finished or imported job no longer has its headers, cookies and body"
             raise TaskFailed(REQUEST_GONE, detail, retryable=False)
-        options: dict[str, Any] = {} if grant.task.request is None else {"options": grant.task.request}
-        shared: dict[str, Any] = {} if gate_for is None else {"gate": gate_for(grant)}
-        if browser is not None and "render" in grant.task.spec:
+        options: dict[str, Any] = {} if task.request is None else {"options": task.request}
+        shared: dict[str, Any] = {"gate": self._limiter.gate(grant)}
+        if browser is not None and "render" in task.spec:
             shared["cookies"] = Cookies()  # even without a jar, scripts need the cookies that their page has set
-        if "purpose" in grant.task.spec and grant.task.kind in PURPOSE_KINDS:
-            shared["purpose"] = grant.task.spec["purpose"]
-        grant_fetch: Callable[..., Awaitable[Capture]] = partial(fetch, grant.fence, **options, **shared)
+        if "purpose" in task.spec and task.kind in PURPOSE_KINDS:
+            shared["purpose"] = task.spec["purpose"]
+        fetch: Callable[..., Awaitable[Capture]] = partial(self._fetch, grant.fence, **options, **shared)
         cookies = renderer = None
-        losses = LossLog()
-        if save_cookies is not None and grant.task.cookies is not None:
-            cookies = SharedCookies(grant, save_cookies, get_session, losses=losses, watch=get_watch(grant.task.job))
-            grant_fetch = partial(cookies.fetch, grant_fetch)
-        grant_fetch = NegotiatingFetch(grant_fetch)
+        if task.cookies is not None:
+            api, watch = self._services.api, self._get_watch(task.job)
+            cookies = SharedCookies(grant, api.save_cookies, api.get_login_session, losses=tools.losses, watch=watch)
+            fetch = partial(cookies.fetch, fetch)
+        fetch = NegotiatingFetch(fetch)
         if browser is not None:
             renderer = Renderer(
-                render=partial(render, browser, grant, **shared),
+                render=partial(self._render, browser, grant, **shared),
                 policy=browser.policy,
-                parser=parser,
-                job=grant.task.job,
-                request=grant.task.request or PLAIN,
+                parser=self._parser,
+                job=task.job,
+                request=task.request or PLAIN,
             )
             if cookies is not None:
                 renderer = attrs.evolve(
                     renderer, render=partial(cookies.render, renderer.render), in_session=cookies.run_in_session
                 )
-        return build(
-            fetch=grant_fetch,
-            parser=parser,
-            sitemaps=None if sitemaps is None else partial(sitemaps, **options),
-            refetch=grant_fetch,
-            download=grant_fetch,
+        return attrs.evolve(
+            tools,
+            fetch=fetch,
+            refetch=fetch,
+            download=fetch,
+            parser=self._parser,
+            sitemaps=partial(self._fetcher.sitemaps, **options),
             renderer=renderer,
-            losses=losses,
         )
 
-    return build_tools
+    async def _fetch(self, fence: int, url: str, *conditions: Conditions, **kwargs: Any) -> Capture:
+        self._check_lease(fence)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._counters.requests_sent += 1
+        try:
+            capture = await self._fetcher.get(url, *conditions, **kwargs)
+        except TaskFailed:
+            self._counters.requests_failed += 1
+            raise
+        self._counters.add_downloaded(capture.stored_body.size_bytes if capture.stored_body else len(capture.body))
+        return capture
 
+    async def _render(
+        self, browser: SharedBrowser, grant: Grant, response: Capture, options: RenderOptions, **kwargs: object
+    ) -> RenderedPage:
+        self._check_lease(grant.fence)
+        page = await browser.render(response, options, context=grant.task.job, **kwargs)
+        self._counters.requests_sent += sum(page.requests.values())
+        return page
 
-async def _reject_fetch(url: str) -> Capture:
-    raise TaskFailed(Reason.EXECUTOR_ERROR, f"cannot fetch {url}: tasks of this kind have no fetching tools")
+    def _check_lease(self, fence: int) -> None:
+        """Stop an execution whose lease has expired, for example during a root outage or system suspend."""
+        if overdue := self._services.machine.check_before_fetch(fence, self._services.clock()):
+            self._services.apply(overdue)
+
+    def _create_watch(self, _job: str) -> LoginWatch:
+        from swarm.apps.crawler.worker.login_watch import LoginWatch
+
+        return LoginWatch(self._parser)

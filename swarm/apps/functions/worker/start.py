@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import zlib
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -17,12 +17,9 @@ from swarm.apps.functions.watch import Limits
 from swarm.apps.functions.worker.copies import compute_max_copy_bytes
 from swarm.apps.functions.worker.pythons import cache_runtime
 from swarm.apps.functions.worker.sandbox import GPU, NETWORK, RESERVED, Sandbox
-from swarm.content.calls import CODE_KIND, KIND_PREFIX, LOCAL_KIND
+from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Executor
-from swarm.executors.registry import Executors, load_executors
-from swarm.protocol.signing import JoinLink
 from swarm.system.process.platform import (
     choose_cpus,
     confine_to_cpus,
@@ -32,6 +29,7 @@ from swarm.system.process.platform import (
 )
 from swarm.system.text.sizes import format_bytes
 from swarm.wire.enrolment import MAX_KINDS
+from swarm.worker.application import Startup
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 
 CHILDREN_DIRECTORY: Final = "children"
@@ -42,27 +40,26 @@ log = structlog.get_logger()
 
 
 @asynccontextmanager
-async def open_executors(
-    settings: WorkerSettings, link: JoinLink, extra: Mapping[str, Executor] | None, *, say: Callable[[str], None]
-) -> AsyncIterator[Executors]:
-    """Yield all of a worker's executors, and kill its child processes afterwards.
+async def open_executors(startup: Startup) -> AsyncIterator[dict[str, FunctionExecutor]]:
+    """Yield the executors for calls, and kill their child processes afterwards.
 
     Raises:
         ConfigurationError: The modules of ``settings.tasks`` cannot be used, or the sandbox does not work.
     """
+    settings, say = startup.settings, startup.say
     if isinstance(settings.tasks, str):  # an embedded worker's settings have not been parsed
         raise ConfigurationError("tasks must be a tuple of modules", hint=f"use tasks=({settings.tasks!r},)")
     limits = _apply_limits(settings)
     size = settings.processes or min(count_cores(), settings.cores or MAX_SLOTS)
     targets = [os.fspath(target) for target in settings.tasks]
-    environment = remove_secrets(os.environ, link.invite)
+    environment = remove_secrets(os.environ, startup.link.invite)
     privacy = Privacy(os.fsencode(settings.data.expanduser().resolve()), settings.send_output)
     sandbox = _open_sandbox(settings, limits)
     if sandbox is not None and GPU not in sandbox.grants and not targets:
         environment[GPU_VARIABLE] = ""  # so that the worker offers none
     async with open_children(targets, size, environment, privacy=privacy, limits=limits) as children:
         functions = build_executors(children)
-        general: dict[str, Executor] = {LOCAL_KIND: LocalExecutor(children)} if settings.local_pool else {}
+        general: dict[str, FunctionExecutor] = {LOCAL_KIND: LocalExecutor(children)} if settings.local_pool else {}
         if settings.runs_sent_code:
             from swarm.apps.functions.worker.executor import CodeExecutor  # other workers need none of its imports
 
@@ -73,12 +70,10 @@ async def open_executors(
             say(_describe_consent(settings, sandbox))
             if (max_bytes := compute_max_copy_bytes(sandbox)) is not None:
                 log.warning("no_overlay", max_shared=format_bytes(max_bytes))
-        plugins = () if settings.local_pool and not settings.crawl else None  # a pool submits only calls
-        executors = load_executors({**functions, **general, **(extra or {})}, plugins=plugins)
         if functions:
-            _check_count(len(functions), MAX_KINDS - (len(executors) - len(functions)))
+            _check_count(len(functions), MAX_KINDS - len(startup.executors) - len(general))
             _print_functions(children, say)
-        yield executors
+        yield {**functions, **general}
 
 
 def _apply_limits(settings: WorkerSettings) -> Limits:
@@ -101,14 +96,6 @@ def choose_memory_limit(settings: WorkerSettings) -> int | None:
     if is_allocated or settings.agent is not None:
         return max(total_bytes // 2, total_bytes - OWN_MEMORY_BYTES)
     return total_bytes // 2 if settings.runs_sent_code else None
-
-
-def find_children(executors: Executors) -> Children | None:
-    """Return the child processes of a worker that runs functions."""
-    for kind in executors:
-        if kind.startswith(KIND_PREFIX) and isinstance(executor := executors.get(kind), FunctionExecutor):
-            return executor.children
-    return None
 
 
 def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:

@@ -11,6 +11,7 @@ import trio
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
+from swarm.apps.functions.worker.application import Functions
 from swarm.client import Client
 from swarm.content.calls import Call, name_kind
 from swarm.protocol.identity import open_identity
@@ -38,7 +39,9 @@ async def run_with_worker(api, directory, requester, *, tasks=(SAMPLES,), say=la
         with open_identity(settings.data) as identity, Client(api.url, api.operator.key) as client:
             with trio.fail_after(TEST_TIMEOUT_S):
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(partial(run, settings, parse_join_link(api.url), identity, stops=stops, say=say))
+                    nursery.start_soon(
+                        partial(run, settings, parse_join_link(api.url), identity, [Functions()], stops=stops, say=say)
+                    )
                     await trio.to_thread.run_sync(requester, client, abandon_on_cancel=True)
                     nursery.cancel_scope.cancel()
 

@@ -17,6 +17,7 @@ from trio.testing import MockClock
 
 from harness.sites import open_site, reply
 from rendezvous.ledger.policy.claim_limits import is_host_full
+from swarm.apps.crawler.worker.application import Crawler
 from swarm.apps.crawler.worker.limiter import RequestLimiter
 from swarm.content.capture import TaskFailed
 from swarm.executors.registry import load_executors
@@ -218,6 +219,7 @@ def test_slots_default_to_eight_but_are_fixed_only_if_set() -> None:
 
 def test_only_executors_that_are_not_built_in_count_as_plugins() -> None:
     executors = load_executors({"fetch": FunctionExecutor(print)}, plugins=())
+    executors.add_built_in(Crawler().executors)
     assert resolve_concurrency(WorkerSettings(), executors).plugin_kinds == ("fetch",)
 
 

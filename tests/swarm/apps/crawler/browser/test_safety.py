@@ -18,11 +18,11 @@ from harness.scene import command
 from harness.sites import open_site, reply
 from harness.tied import tied
 from swarm.apps.crawler.browser.pool import verify_browser
+from swarm.apps.crawler.worker.application import Crawler
 from swarm.errors import ConfigurationError
 from swarm.system.process.browser import find_browser
 from swarm.system.process.settings import load
 from swarm.worker.settings import WorkerSettings
-from swarm.worker.start import _validate_settings
 from tests.process_state import Baseline, find_descendants, list_processes
 from tests.swarm.apps.crawler.browser import escape
 from tests.swarm.apps.crawler.browser.harness import open_renderer, page, select
@@ -185,7 +185,7 @@ def test_a_worker_exits_if_its_browser_does_not_start(tmp_path):
     program.chmod(0o755)
 
     with pytest.raises(ConfigurationError, match="did not start: FATAL: No usable sandbox!") as error:
-        _validate_settings(load(WorkerSettings, {"render": "on", "browser": str(program)}, {}))
+        Crawler().check(load(WorkerSettings, {"render": "on", "browser": str(program)}, {}))
     assert DROP_IN in error.value.hint
     verify_browser(find_browser())
 

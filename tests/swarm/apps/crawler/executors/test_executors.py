@@ -15,10 +15,11 @@ from swarm.apps.crawler.executors.crawl import Crawl
 from swarm.apps.crawler.executors.fetch import Fetch
 from swarm.apps.crawler.executors.scrape import Scrape
 from swarm.apps.crawler.web.fetcher import FetchSettings, open_fetcher
+from swarm.apps.crawler.worker.application import Crawler
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, decode_manifest, encode_manifest
 from swarm.executors.base import Capture, Execution, Executor, TaskDeferred, TaskFailed, Tools
 from swarm.executors.noop import Noop
-from swarm.executors.registry import kinds, load_executors
+from swarm.executors.registry import Executors, load_executors
 from swarm.model import is_retryable
 from swarm.wire import RobotsAnswer, TaskBody
 
@@ -383,19 +384,25 @@ def plugin(kind: str, name: str, module: str = __name__) -> EntryPoint:
     return EntryPoint(kind, f"{module}:{name}", "swarm.executors")
 
 
+def load_with_crawler(*extra: dict[str, Executor], **options: object) -> Executors:
+    executors = load_executors(*extra, **options)
+    executors.add_built_in(Crawler().executors)
+    return executors
+
+
 def test_built_in_kinds_have_versions() -> None:
-    versions = kinds()
+    versions = load_with_crawler().kinds()
 
     assert versions.keys() >= {"fetch", "scrape", "noop"}
     assert all(versions.values())
 
 
 def test_the_built_in_kinds_need_no_installed_distribution() -> None:
-    assert set(load_executors(plugins=[])) == {"crawl-page", "exchange", "fetch", "noop", "scrape"}
+    assert set(load_with_crawler(plugins=[])) == {"crawl-page", "exchange", "fetch", "noop", "scrape"}
 
 
 def test_a_plugin_adds_a_kind() -> None:
-    executors = load_executors(plugins=[plugin("echo", "Echo")])
+    executors = load_with_crawler(plugins=[plugin("echo", "Echo")])
 
     assert executors.kinds()["echo"] == "7"
     assert isinstance(executors["echo"], Echo)
@@ -404,7 +411,7 @@ def test_a_plugin_adds_a_kind() -> None:
 
 def test_explicit_executor_overrides_built_in() -> None:
     custom = Echo()
-    executors = load_executors({"fetch": custom, "crawl": custom}, plugins=[])
+    executors = load_with_crawler({"fetch": custom, "crawl": custom}, plugins=[])
 
     assert executors["fetch"] is custom
     assert executors.kinds()["crawl"] == "7"
@@ -421,7 +428,7 @@ def test_explicit_executor_overrides_built_in() -> None:
     ],
 )
 def test_broken_plugin_is_skipped(broken: EntryPoint) -> None:
-    executors = load_executors(plugins=[broken, plugin("echo", "Echo")])
+    executors = load_with_crawler(plugins=[broken, plugin("echo", "Echo")])
 
     assert set(executors.kinds()) == {"crawl-page", "echo", "exchange", "fetch", "noop", "scrape"}
     assert executors.get("broken") is None
@@ -429,14 +436,14 @@ def test_broken_plugin_is_skipped(broken: EntryPoint) -> None:
 
 
 def test_a_plugin_cannot_take_the_name_of_a_built_in_kind() -> None:
-    executors = load_executors(plugins=[plugin("fetch", "Echo")])
+    executors = load_with_crawler(plugins=[plugin("fetch", "Echo")])
 
     assert isinstance(executors["fetch"], Fetch)
 
 
 def test_an_unknown_kind_is_a_key_error() -> None:
     with pytest.raises(KeyError):
-        load_executors(plugins=[])["teleport"]
+        load_with_crawler(plugins=[])["teleport"]
 
 
 @pytest.mark.slow
@@ -444,7 +451,7 @@ def test_no_parser_is_loaded_until_something_is_scraped() -> None:
     import subprocess
     import sys
 
-    code = "import sys; from swarm.executors.registry import kinds; kinds(); print('parsel' in sys.modules)"
+    code = "import sys, swarm.apps.crawler.worker.application as a; a.Crawler(); print('parsel' in sys.modules)"
     result = subprocess.run(
         [sys.executable, "-c", code], capture_output=True, text=True, check=True, timeout=TEST_TIMEOUT_S
     )

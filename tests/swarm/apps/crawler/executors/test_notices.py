@@ -6,10 +6,11 @@ import pytest
 from swarm.apps.crawler.browser.model import RenderedPage
 from swarm.apps.crawler.executors.adaptive import AdaptivePolicy
 from swarm.apps.crawler.executors.crawl import Crawl
+from swarm.apps.crawler.executors.renderer import Renderer
 from swarm.apps.crawler.executors.scrape import Scrape
 from swarm.apps.crawler.parsing.parser import open_parser
 from swarm.apps.crawler.web.blocked import DEFAULT_WAIT_S
-from swarm.executors.base import Renderer, TaskFailed, Tools
+from swarm.executors.base import TaskFailed, Tools
 from swarm.wire import RequestOptions
 from tests.conformance.shops import ORIGIN, PRICES, Reply, Shop
 from tests.swarm.apps.crawler.executors.test_executors import Store, task

@@ -9,9 +9,9 @@ import attrs
 import pytest
 
 from swarm.apps.crawler.executors.each_url import ACCEPT_HTML
+from swarm.apps.crawler.executors.table import EXECUTORS
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import Capture, NegotiatingFetch, Tools
-from swarm.executors.registry import load_executors
 from swarm.ipfs.cid import build
 from swarm.wire import TaskBody
 
@@ -38,7 +38,7 @@ async def test_built_in_kinds_use_the_replacements(kind: str) -> None:
     original = Tools(fetch=own, store=bypass, store_all=bypass, refetch=own, download=own, worker="alice")
     task = TaskBody(id=ID, job=ID, kind=kind, urls=("http://site.test/",), spec={"extract": {"title": "h1::text"}})
 
-    await load_executors(plugins=())[kind].run(task, attrs.evolve(original, fetch=fetch, store=store))
+    await EXECUTORS[kind]().run(task, attrs.evolve(original, fetch=fetch, store=store))
 
     assert stored[:2] == [PAGE, b'{"title":"Tea"}\n']
 
@@ -63,6 +63,6 @@ async def test_a_scrape_asks_for_html_only_with_the_functions_of_the_worker(repl
     tools = attrs.evolve(tools, **{name: partial(fetch, name) for name in replaced})
     task = TaskBody(id=ID, job=ID, kind="scrape", urls=("http://site.test/",), spec={"extract": {"title": "h1::text"}})
 
-    await load_executors(plugins=())["scrape"].run(task, tools)
+    await EXECUTORS["scrape"]().run(task, tools)
 
     assert calls == [expected]

@@ -4,8 +4,11 @@ import json
 import os
 import signal
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -18,8 +21,9 @@ from swarm.apps.crawler.extract.hints import ScriptSigns
 from swarm.apps.crawler.extract.page_hints import list_hints
 from swarm.apps.crawler.parsing.parser import GROW_AFTER_S, Parsed, Parser, open_parser
 from swarm.apps.crawler.parsing.parser_client import SLOW_PAGE_S
-from swarm.apps.crawler.worker.tools import tools_for
+from swarm.apps.crawler.worker.tools import PageTools
 from swarm.content.capture import Capture, TaskFailed
+from swarm.executors.base import Tools
 from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.poll import Grant
 from swarm.wire import TaskBody
@@ -244,21 +248,21 @@ async def test_parser_inherits_only_what_python_needs(children: Children, monkey
 
 
 async def test_the_scrapes_of_a_worker_share_its_parser(children: Children, tmp_path: Path) -> None:
-    async def fetch(url: str, *, accept: str) -> Capture:
+    async def fetch(url: str, **_: object) -> Capture:
         return page(b"<h1>here</h1>")
 
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=None), owed=list)
+    tools = Tools(fetch=fetch, store=partial(storage.store, 1), worker="0x0")
+    services = SimpleNamespace(counters=Counters(trio.current_time), machine=Mock(), apply=Mock(), clock=Mock())
     async with open_parser() as parser:
-        tools = tools_for(
-            fetch, lambda _: None, parser, storage, Counters(trio.current_time), worker="0x0", max_bytes=10**6
-        )
+        pages = PageTools(services, SimpleNamespace(get=fetch, sitemaps=Mock()), parser, None, limiter=Mock())
         for number in range(1, 4):
             task_id = f"0192a000-0000-7000-8000-{number:012d}"
             task = TaskBody(
                 id=task_id, job=task_id, kind="scrape", urls=("http://shop.example/",), spec={"extract": TITLE}
             )
             with trio.fail_after(TEST_TIMEOUT_S):
-                await Scrape().run(task, tools(Grant(task=task, fence=number, lease_s=60.0, via="want")))
+                await Scrape().run(task, pages.add(Grant(task=task, fence=number, lease_s=60.0, via="want"), tools))
         assert len(children()) == 1
     assert not children()
 

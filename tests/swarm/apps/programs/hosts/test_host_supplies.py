@@ -33,6 +33,7 @@ OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
 )
 def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
     modules = ("httpx", "structlog", "swarm.worker.start", "swarm.ipfs.kubo", module)
+    modules += ("swarm.apps.functions.worker.application",)
     program = f"import sys, swarm.system.process.fast_import as f; f.import_lean(*{modules}); print(*sys.modules)"
     imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     providers = importlib.metadata.packages_distributions()

@@ -1,0 +1,107 @@
+"""The part of a worker that runs calls: its child processes, and their jobs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
+
+from swarm.apps.functions.children import Children
+from swarm.apps.functions.worker.idle_jobs import IdleJobReporter
+from swarm.apps.functions.worker.introductions import run_introduced_peer
+from swarm.apps.functions.worker.start import open_executors
+from swarm.apps.functions.worker.usage import measure_children
+from swarm.apps.functions.worker.wage import leave_underpaid_jobs
+from swarm.content.calls import CODE_KIND, is_call
+from swarm.protocol.poll import PollRequest, PollResponse
+from swarm.worker.application import ProcessUsage, Services, Startup, WorkerApplication
+from swarm.worker.p2p import report_addresses
+from swarm.worker.results import Deferred, Failure, Result
+
+if TYPE_CHECKING:
+    from swarm.apps.functions.worker.executor import CodeExecutor
+
+
+class Functions(WorkerApplication):
+    """The application that runs ``@swarm.task`` functions and sent code."""
+
+    _services: Services
+
+    def __init__(self) -> None:
+        #: None if the worker offers no function.
+        self._children: Children | None = None
+        self._idle_jobs: Final = IdleJobReporter()
+
+    @asynccontextmanager
+    async def open(self, startup: Startup) -> AsyncIterator[None]:
+        async with open_executors(startup) as executors:
+            self.executors = executors
+            self._children = next((executor.children for executor in executors.values()), None)
+            yield
+
+    def start(self, services: Services) -> None:
+        self._services = services
+        settings, start_soon = services.settings, services.nursery.start_soon
+        if settings.runs_sent_code:
+            self._start_code_executor(services)
+        if settings.min_wage_wei and self._children is not None:
+            start_soon(leave_underpaid_jobs, settings.min_wage_wei, self._children, services.machine)
+        if settings.agent is not None and not settings.p2p:
+            opened = partial(report_addresses, services.machine, services.wake)
+            start_soon(run_introduced_peer, services.p2p, settings.agent, services.identity, services.storage, opened)
+
+    def _start_code_executor(self, services: Services) -> None:
+        from swarm.apps.functions.worker.fetching import Fetcher
+
+        start_soon = services.nursery.start_soon
+        cast("CodeExecutor", self.executors[CODE_KIND]).start(
+            services.input_cache,
+            services.machine.withdraw_label,
+            services.api,
+            services.identity.address,
+            traffic=services.traffic,
+            on_received=services.counters.add_downloaded,
+            start_soon=start_soon,
+            preparations=services.preparations,
+            fetcher=Fetcher(services.api, services.input_cache, lambda: services.p2p.peer, start_soon),
+        )
+
+    def extend_poll(self, request: PollRequest) -> PollRequest:
+        if self._children is None:
+            return request
+        return self._idle_jobs.extend_poll(request, self._children)
+
+    def handle_response(self, response: PollResponse) -> None:
+        """End the idle processes of the jobs that have ended, and the jobs whose requesters may no longer send code."""
+        children, nursery = self._children, self._services.nursery
+        if children is None:
+            return
+        for job in response.ended_jobs:
+            nursery.start_soon(children.end_idle_of_job, job)
+        if response.code_senders is not None:
+            for presence in children.jobs.values():
+                if presence.has_code and presence.requester not in response.code_senders:
+                    nursery.start_soon(children.end_job, presence.job, "its requester may no longer send code")
+
+    async def review(self, result: Result) -> Result:
+        """Release a call that failed after a stop signal, which may have reached its process too."""
+        task = result.grant.task
+        is_terminated = self._services.machine.is_terminated
+        if is_terminated and isinstance(result, Failure) and is_call(task.kind, has_urls=bool(task.urls)):
+            return Deferred(grant=result.grant, detail=f"the worker is stopping: {result.detail}", retry_after_s=0.0)
+        return result
+
+    async def free_machine(self, reason: str, *, is_immediate: bool) -> None:
+        children = self._children
+        if children is None:
+            return
+        for presence in list(children.jobs.values()):
+            if is_immediate or all(activity.is_build for activity in presence.activities):
+                await children.end_job(presence.job, reason, keep_totals=True)
+        await children.end_idle(children.list_idle())
+
+    def measure_processes(self) -> ProcessUsage | None:
+        if self._children is None:
+            return None
+        return measure_children(self._children, self._services.input_cache)
