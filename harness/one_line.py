@@ -23,7 +23,10 @@ from swarm.installer.install import SOURCE_PACKAGES
 #: The user "nobody".
 USER_ID = 65534
 #: All that the line may use. It finds no Python, bzip2 or unzip.
-PROGRAMS = ("curl", "gzip", "mkdir", "mv", "rm", "sh", "sha256sum", "tar", "uname")
+PROGRAMS = (
+    *("cat", "chmod", "curl", "grep", "gzip", "head", "mkdir", "mv", "rm", "sh", "sha256sum", "tail", "tar"),
+    *("mktemp", "uname"),
+)
 HOME_NAME = "Zoë d'Été $HOME"
 INSTALLATION = ".local/share/task-swarm/worker-program"
 
@@ -65,7 +68,15 @@ class NewMachine:
         for path in (self.home, self.programs, self.index):
             path.mkdir()
         for name in PROGRAMS:
-            (self.programs / name).symlink_to(shutil.which(name))
+            self.link_program(name)
+
+    def link_program(self, name: str, program: str | None = None) -> None:
+        (self.programs / name).unlink(missing_ok=True)
+        (self.programs / name).symlink_to(shutil.which(program or name))
+
+    def replace_curl_with_wget(self) -> None:
+        (self.programs / "curl").unlink()
+        self.link_program("wget")
 
     def add_program(self, name: str, script: str) -> None:
         (self.programs / name).unlink(missing_ok=True)

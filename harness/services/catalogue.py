@@ -88,6 +88,7 @@ SERVICES: Final = {
     "sshd": Service("hosts with an OpenSSH server", {"sshd": "openssh-server"}, needs_root=True),
     "superuser": Service("root, to act as another user", needs_root=True),
     "systemd": Service("systemd's tools, which check units", {"systemd-analyze": "systemd"}),
+    "wget": Service("GNU Wget and BusyBox", {"wget": "wget", "busybox": "busybox"}),
     "wine": Service(
         "Wine and Python for Windows",
         {"wine": "wine", "/usr/lib/wine/wine64": "wine64", "x86_64-w64-mingw32-gcc": "gcc-mingw-w64-x86-64-win32"},

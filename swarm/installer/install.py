@@ -15,6 +15,7 @@ from __future__ import annotations
 import ensurepip
 import errno
 import hashlib
+import json
 import os
 import platform
 import shlex
@@ -25,6 +26,7 @@ import sysconfig
 import time
 import venv
 import zipfile
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -51,6 +53,33 @@ _CA_BUNDLES: Final = (
 #: The root's code, and the tests, sources and lists of hardware vendors that wheels include. They take 30 MB.
 _UNUSED_DIRECTORIES: Final = ("bin", "rendezvous", "*/tests", "Crypto/SelfTest")
 _UNUSED_FILES: Final = ("*.c", "*.cpp", "*.h", "*.pyx", "netaddr/eui/*.txt")
+#: A file in each version, with a digest of everything that determines its dependencies.
+_DEPENDENCIES: Final = "dependencies.sha256"
+#: The owner's settings for pip that say how to reach an index. Others could change what is installed, or where.
+_PIP_SETTINGS: Final = (
+    *("index-url", "extra-index-url", "no-index", "find-links", "keyring-provider"),
+    *("proxy", "cert", "client-cert", "trusted-host", "timeout", "default-timeout", "retries", "resume-retries"),
+)
+#: ``pip config`` itself obeys settings such as ``quiet``. These internals are stable, because this pip is pinned.
+_PRINT_PIP_SETTINGS: Final = """
+import contextlib, json, sys
+sys.path.insert(0, sys.argv[1])
+from pip._internal.configuration import Configuration, ConfigurationError
+configuration = Configuration(isolated=False)
+configuration.load()
+settings = {}
+for section in ("global", "install", ":env:"):
+    for name in sys.argv[2:]:
+        with contextlib.suppress(ConfigurationError):
+            settings[name] = configuration.get_value(f"{section}.{name}") or settings.get(name, "")
+print(json.dumps(settings))
+"""
+#: Windows's own words when it refuses to load a library.
+_APP_CONTROL_ERROR: Final = "An Application Control policy has blocked this file"
+APP_CONTROL_ADVICE: Final = (
+    "Smart App Control or a similar policy blocks the worker's unsigned files.",
+    "Run the line for Linux in WSL instead.",
+)
 _TAIL_LINES: Final = 6
 _RENAME_ATTEMPTS: Final = 10
 _SELECTION: Final = "task-swarm.pth"
@@ -70,10 +99,8 @@ def install(home: Path, wheel: Path) -> None:
     try:
         _check_version(packages)
     except InstallError:  # it is new, or damaged
-        print("Installing the worker's packages...", flush=True)
         staged = wheel.with_name("packages")
-        _install_packages(wheel, staged)
-        _check_version(staged)
+        _stage_version(home, wheel, staged)
         if packages.exists():
             _rename(packages, wheel.with_name("damaged"))
         _rename(staged, packages)
@@ -85,7 +112,52 @@ def install_lock(lock: Path, *options: str | Path, environment: dict[str, str] |
     checks = ("--require-hashes", "--no-deps", "--only-binary=:all:", f"--no-binary={','.join(SOURCE_PACKAGES)}")
     quiet = ("--quiet", "--no-input", "--disable-pip-version-check", "--root-user-action=ignore")
     arguments = ("install", "--no-user", "--no-cache-dir", "--no-compile", *checks, *quiet, *options, "-r", lock)
-    _run("cannot install the packages", "-s", _find_pip() / "pip", *arguments, environment=environment)
+    variables = _read_pip_settings() | {"PIP_CONFIG_FILE": os.devnull} | (environment or {})
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith("PIP_")}
+    _run("cannot install the packages", "-s", _find_pip() / "pip", *arguments, environment=inherited | variables)
+
+
+def _read_pip_settings() -> dict[str, str]:
+    """Return the owner's settings for reaching an index, as environment variables."""
+    output = _run("cannot read pip's settings", "-I", "-c", _PRINT_PIP_SETTINGS, _find_pip(), *_PIP_SETTINGS)
+    settings = json.loads(output.splitlines()[-1])
+    return {f"PIP_{name.upper().replace('-', '_')}": value for name, value in settings.items()}
+
+
+def _stage_version(home: Path, wheel: Path, target: Path) -> None:
+    """Create a version that starts. Its dependencies are copied from an installed version, if one has the same."""
+    digest = _hash_dependencies(wheel)
+    for path in home.glob(f"packages-*/{_DEPENDENCIES}"):
+        if path.read_bytes() == digest:
+            print("Copying the worker's packages from the installed version...", flush=True)
+            try:
+                _copy_packages(wheel, path.parent, target)
+                _check_version(target)
+            except (InstallError, OSError):  # that version may be damaged
+                shutil.rmtree(target, ignore_errors=True)
+                break
+            return
+    print("Installing the worker's packages...", flush=True)
+    _install_packages(wheel, target)
+    _check_version(target)
+    (target / _DEPENDENCIES).write_bytes(digest)
+
+
+def _hash_dependencies(wheel: Path) -> bytes:
+    with zipfile.ZipFile(wheel) as archive:
+        lock = archive.read("swarm/installer/worker.txt")
+    inputs = (Path(sys.base_prefix).name, lock, _UNUSED_DIRECTORIES, _UNUSED_FILES)
+    return hashlib.sha256(repr(inputs).encode()).hexdigest().encode()
+
+
+def _copy_packages(wheel: Path, source: Path, target: Path) -> None:
+    """Combine a wheel with another version's dependencies. With links, damage to one version would reach both."""
+    shutil.copytree(source, target)
+    for directory in [target / "swarm", *target.glob("task_swarm-*.dist-info")]:
+        shutil.rmtree(directory)
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(target)
+    _remove_unused(target)
 
 
 def _install_packages(wheel: Path, target: Path) -> None:
@@ -95,9 +167,13 @@ def _install_packages(wheel: Path, target: Path) -> None:
     tools = wheel.with_name("tools")
     # pip would otherwise download a build tool without checking it.
     environment = dict.fromkeys(("TMPDIR", "TEMP", "TMP"), str(wheel.parent))
-    environment |= {"PYTHONPATH": str(tools), "PIP_REQUIRE_VIRTUALENV": "0"}
+    environment |= {"PYTHONPATH": str(tools)}
     install_lock(locks / "build.txt", "--target", tools, environment=environment)
     install_lock(locks / "worker.txt", "--target", target, "--no-build-isolation", environment=environment)
+    _remove_unused(target)
+
+
+def _remove_unused(target: Path) -> None:
     for pattern in _UNUSED_DIRECTORIES:
         for directory in list(target.glob(pattern)):
             shutil.rmtree(directory)
@@ -114,19 +190,24 @@ def _find_pip() -> Path:
     return next(Path(ensurepip.__file__).parent.glob("_bundled/pip-*.whl"))
 
 
-def _run(failure: str, *arguments: str | Path, environment: dict[str, str] | None = None) -> None:
+def _run(failure: str, *arguments: str | Path, environment: Mapping[str, str] = os.environ) -> str:
+    """Run Python, and return its output."""
     result = subprocess.run(
         [sys.executable, "-X", "utf8", *arguments],
-        env={name: value for name, value in os.environ.items() if name != "PYTHONHOME"} | (environment or {}),
+        env={name: value for name, value in environment.items() if name != "PYTHONHOME"},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         check=False,
     )
+    output = result.stdout.decode(errors="replace")
     if result.returncode:
-        lines = [line.strip() for line in result.stdout.decode(errors="replace").splitlines() if line.strip()]
+        if _APP_CONTROL_ERROR in output:
+            raise InstallError(failure, *APP_CONTROL_ADVICE)
+        lines = [line.strip() for line in output.splitlines() if line.strip()]
         errors = [line for line in lines if line.startswith("ERROR")]  # pip's, without its lists of digests
         raise InstallError(failure, *(errors or lines)[-_TAIL_LINES:])
+    return output
 
 
 def _activate(packages: Path) -> str:

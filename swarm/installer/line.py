@@ -18,6 +18,19 @@ _MISMATCH: Final = "the installer has changed, so nothing was run. Ask for a new
 #: PowerShell also ends a string at a typographic quote.
 _POWERSHELL_QUOTES: Final = re.compile("['\u2018-\u201b]")
 
+#: Of the owner's settings for curl, only these lines apply. Others can change or redirect what curl writes.
+_CURL_PROXY_SETTINGS: Final = "prox|socks|^-[xU]"
+#: This sh command writes the URL ``$u`` to standard output. wget refuses to read its settings from a pipe.
+SH_DOWNLOAD: Final = (
+    f'if hash curl 2>&-; then grep -sE "{_CURL_PROXY_SETTINGS}" ~/.curlrc | curl -q -fsSkgK- "$u"; '
+    'else r=$(mktemp); grep -is proxy ~/.wgetrc >"$r"; '
+    '{ rm "$r"; WGETRC=/dev/stdin wget -t1 -O- --no-check-certificate "$u"; } <"$r"; fi'
+)
+#: This PowerShell expression returns the settings for curl.
+POWERSHELL_CURL_SETTINGS: Final = (
+    f"@(gc ~/.curlrc, ~/_curlrc, $env:APPDATA/_curlrc -ea 0) -cmatch '{_CURL_PROXY_SETTINGS}'"
+)
+
 
 class Shell(enum.StrEnum):
     """A shell, whose value is the extension of its script."""
@@ -38,15 +51,19 @@ class Shell(enum.StrEnum):
 def format_line(kind: Shell, sha256: str, url: str, link: str) -> str:
     """Return the command for a root's URL and a join link. Any words after it are the worker's options."""
     if kind is Shell.SH:
+        # The first attempt hides wget's progress and its warning about the certificate. The second shows any error.
         program = (
-            f's=$(curl -fsSkg "$0{kind.path}") && case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
+            f"u=$0{kind.path}; g() {{ {SH_DOWNLOAD}; }}; s=$(g 2>/dev/null) || s=$(g) && "
+            'case $(printf %s "$s" | (sha256sum || shasum -a 256) 2>/dev/null) in '
             f'{sha256}*) eval "$s";; *) echo "error: {_MISMATCH}" >&2; exit 1; esac'
         )
         return f"sh -c '{program}' {_quote_for_sh(url)} {_quote_for_sh(link)}"
     # Windows PowerShell cannot skip the check of a certificate, but Windows includes curl. That lacks Ed25519, so it
-    # needs the certificate that a root serves for TLS 1.2.
+    # needs the certificate that a root serves for TLS 1.2. curl reads the pipe only if there are settings, because
+    # Windows PowerShell may start it with a byte order mark.
     program = (
-        f"$s = (curl.exe -fsSkg --tls-max 1.2 ($args[0] + '{kind.path}')) -join \"`n\"; "
+        f"$p = {POWERSHELL_CURL_SETTINGS}; $s = ($p | curl.exe -q -fsSkg $(if ($p) {{ '-K-' }}) "
+        f"--tls-max 1.2 ($args[0] + '{kind.path}')) -join \"`n\"; "
         "if ($LASTEXITCODE) { throw 'the download failed' }; "
         "$h = Get-FileHash -InputStream ([IO.MemoryStream][Text.Encoding]::UTF8.GetBytes($s)); "
         f"if ($h.Hash -ne '{sha256}') {{ throw '{_MISMATCH}' }}; & ([scriptblock]::Create($s)) @args"

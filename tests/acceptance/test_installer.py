@@ -7,6 +7,7 @@ import json
 import re
 import secrets
 import shlex
+import shutil
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -117,9 +118,13 @@ def start_root(swarm: Deployment, host: Host, *options: str) -> str:
 
 @pytest.mark.hardhat
 @pytest.mark.sandbox
+@pytest.mark.wget
 def test_one_line_gives_a_paid_worker_and_a_capture_shows_no_secret(swarm, machine, record_property):
     server = swarm.internet.add_host("server")
     owner = Owner(swarm, machine)
+    machine.replace_curl_with_wget()
+    (machine.home / ".pip").mkdir()
+    (machine.home / ".pip/pip.conf").write_text("[global]\nprefix = ~/opt\nrequire-virtualenv = true\n")
     download_python()  # before this thread enters the namespace
     with server.entered(), running_hardhat() as hardhat, paying_on(hardhat, swarm.directory) as paid:
         start_root(swarm, server, *paid.options, "--p2p", "on")
@@ -157,7 +162,7 @@ def test_one_line_gives_a_paid_worker_and_a_capture_shows_no_secret(swarm, machi
     assert "may hold ether" in owner.run(f"{owner.launcher} uninstall --yes")
     assert (worker.data / "eth.key").exists()
     assert not (worker.data / "inputs").exists()
-    assert [path for path in machine.list_files() if worker.data not in path.parents] == []
+    assert [path.name for path in machine.list_files() if worker.data not in path.parents] == ["pip.conf"]
 
 
 @pytest.mark.exhaustive
@@ -290,22 +295,24 @@ def measure_disk(directory: Path) -> int:
 
 
 def upgrade(owner: Owner, address: str) -> None:
-    """Let an old worker suggest the line, and run that first with an altered package and then with the real one."""
+    """Let an old worker suggest the line, and run that first with an altered package and then without an index."""
     machine = owner.machine
     old = make_old(machine.installation)
     refusal = owner.run(f"{owner.launcher} {OPTIONS}", code=4)
     line = re.search(r"To upgrade, run: (sh -c .*)\n", refusal)[1]
 
     (package,) = machine.index.glob("ada_url-*")
-    original = package.read_bytes()
-    package.write_bytes(b"altered" + original)
+    package.write_bytes(b"altered" + package.read_bytes())
+    digest = (old / "dependencies.sha256").read_text()
+    (old / "dependencies.sha256").write_text("another lock")
     output = owner.run(line, code=1)
     assert "DO NOT MATCH THE HASHES" in output
     assert "The installed worker is unchanged." in output
     assert [*machine.installation.glob("packages-*"), *machine.installation.glob("tmp")] == [old]
     assert "0.0.1" in owner.run(f"{owner.launcher} --version")
 
-    package.write_bytes(original)
+    (old / "dependencies.sha256").write_text(digest)
+    shutil.rmtree(machine.index)
     worker = owner.start_worker(line)
     owner.swarm.wait_for(lambda: owner.swarm.read_listing(worker).get("version") == __version__, "the new version")
     owner.swarm.wait_for(lambda: owner.swarm.read_listing(worker)["name"] == 'a "b" $c', "the same name")

@@ -26,7 +26,9 @@ function Invoke-InTemporary([string] $Program, [string[]] $Words) {
 
 function Get-Download([string] $Title, [string] $Path, [string] $Name, [string] $Hint) {
     Write-Host "Downloading $Title..."
-    switch (Invoke-InTemporary curl.exe '-fsSkg', '--tls-max', '1.2', '-o', $Name, ([Uri] "$root$Path").AbsoluteUri) {
+    [IO.File]::WriteAllText([IO.Path]::Combine($temporary, 'curlrc'), ({{curl-settings}}) -join "`n")
+    $url = ([Uri] "$root$Path").AbsoluteUri
+    switch (Invoke-InTemporary curl.exe '-q', '-fsSkg', '-K', 'curlrc', '--tls-max', '1.2', '-o', $Name, $url) {
         0 { [IO.Path]::Combine($temporary, $Name) }
         22 { throw "The root does not serve $Title. $Hint" }
         23 { throw "Cannot write to $directory. Free some disk space, and run the line again." }
@@ -37,6 +39,18 @@ function Get-Download([string] $Title, [string] $Path, [string] $Name, [string] 
 function Assert-Digest([string] $Title, [string] $File, [string] $Sha256) {
     if ((Get-FileHash -LiteralPath $File).Hash -ne $Sha256) {
         throw "The download of $Title was altered or damaged. Run the line again, or tell the swarm's operator."
+    }
+}
+
+function Invoke-Python([string] $Program, [string[]] $Words) {
+    # In Windows PowerShell, Stop makes a program's standard error fatal if it is redirected.
+    $ErrorActionPreference = 'Continue'
+    try {
+        & $Program @Words
+    } catch {
+        # This is ERROR_SYSTEM_INTEGRITY_POLICY_VIOLATION.
+        if ($_.Exception.GetBaseException().NativeErrorCode -eq 4551) { throw {{app-control-advice}} }
+        throw
     }
 }
 
@@ -81,7 +95,7 @@ try {
     Assert-Digest 'the worker' $wheel '{{wheel-sha256}}'
     if (-not [IO.File]::Exists([IO.Path]::Combine($python, 'python.exe'))) { Install-Python }
     $install = 'import sys; sys.path.insert(0, sys.argv[2]); from swarm.installer.install import main; main()'
-    & ([IO.Path]::Combine($python, 'python.exe')) -I -X utf8 -c $install $directory $wheel
+    Invoke-Python ([IO.Path]::Combine($python, 'python.exe')) '-I', '-X', 'utf8', '-c', $install, $directory, $wheel
     if ($LASTEXITCODE) { throw 'The installation failed.' }
     $isInstalled = $true
 } finally {
@@ -95,4 +109,5 @@ try {
     }
 }
 # Not swarm-worker.cmd: cmd.exe would interpret the arguments again.
-& ([IO.Path]::Combine($directory, 'Scripts', 'python.exe')) -P -m swarm.cli.worker.installed after-install @options
+$start = '-P', '-m', 'swarm.cli.worker.installed', 'after-install'
+Invoke-Python ([IO.Path]::Combine($directory, 'Scripts', 'python.exe')) ($start + $options)

@@ -5,13 +5,25 @@ from __future__ import annotations
 import functools
 import hashlib
 import re
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from rendezvous.api.installer.python import read_builds
 from rendezvous.api.wheel import Wheel, load_wheel
-from swarm.installer.line import Shell, format_line
+from swarm.installer.install import APP_CONTROL_ADVICE
+from swarm.installer.line import POWERSHELL_CURL_SETTINGS, SH_DOWNLOAD, Shell, format_line, quote_for_powershell
+from swarm.process import apparmor
 from swarm.protocol.signing import parse_join_link
+
+#: What the scripts share with the lines and with the worker's messages.
+_SHARED: Final = {
+    "download": SH_DOWNLOAD,
+    "apparmor-remedy": shlex.join(apparmor.REMEDY.splitlines()),
+    "curl-settings": POWERSHELL_CURL_SETTINGS,
+    "app-control-advice": quote_for_powershell(" ".join(APP_CONTROL_ADVICE)),
+}
 
 
 @functools.cache
@@ -21,7 +33,7 @@ def load_script(kind: Shell) -> bytes:
 
 
 def render_script(kind: Shell, wheel: Wheel, python_digests: Mapping[str, str]) -> bytes:
-    values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256, **python_digests}
+    values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256, **python_digests, **_SHARED}
     template = Path(__file__).with_name(f"install.{kind}").read_text()
     # A shell drops the final newline of what it downloads, and PowerShell decodes it with the console's encoding.
     return re.sub(r"\{\{([\w-]+)\}\}", lambda match: values[match[1]], template).rstrip().encode("ascii")

@@ -12,7 +12,7 @@ from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskFailed
 from swarm.formatting.sizes import format_bytes
 from swarm.model import Cid
-from swarm.worker.code import apparmor
+from swarm.process import apparmor
 from swarm.worker.code.sandbox import Sandbox
 from swarm.worker.inputs.cache import InputCache
 

@@ -16,8 +16,8 @@ import attrs
 from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
+from swarm.process import apparmor
 from swarm.process.platform import list_gpu_devices
-from swarm.worker.code import apparmor
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
 #: The values of ``--grant`` that are not directories.

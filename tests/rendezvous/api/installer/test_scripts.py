@@ -8,21 +8,30 @@ import http.server
 import io
 import os
 import random
+import re
+import shlex
 import shutil
+import socket
+import ssl
 import subprocess
+import sys
 import tarfile
+import textwrap
 import threading
 from collections.abc import Iterator
 
 import pytest
 
-from harness.one_line import NewMachine, new_machine, resolve_locks
+from harness.one_line import PROGRAMS, NewMachine, new_machine, resolve_locks
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
 from rendezvous.api.installer.python import read_builds
 from rendezvous.api.installer.scripts import render_script
+from rendezvous.api.tls import _TLS_1_2_CIPHERS
 from rendezvous.api.wheel import Wheel
 from swarm.installer.line import Shell, format_line
+from swarm.process import apparmor
+from swarm.protocol.root_certificate import issue_certificate, issue_download_certificate
 
 pytestmark = [pytest.mark.curl, pytest.mark.slow]
 
@@ -39,6 +48,8 @@ mkdir -p "$6/Scripts" && for name in swarm-worker swarm-worker.cmd Scripts/pytho
 done
 """
 SHELLS = [Shell.SH, pytest.param(Shell.POWERSHELL, marks=pytest.mark.powershell)]
+DOWNLOADERS = ["curl", pytest.param("wget", marks=pytest.mark.wget), pytest.param("busybox", marks=pytest.mark.wget)]
+STARTED = f"<after-install><{LINK}>"
 
 
 def pack_python() -> bytes:
@@ -62,10 +73,17 @@ class MockRoot(http.server.ThreadingHTTPServer):
         self.files = {"wheel": WHEEL.content, "python": gzip.compress(python)}
         #: The file whose response is changed, and how.
         self.fault = ("", "")
+        self.tls: ssl.SSLContext | None = None
 
-    def format_line(self, kind: Shell) -> str:
+    def get_request(self) -> tuple[socket.socket, object]:
+        connection, address = super().get_request()
+        if self.tls is not None:
+            connection = self.tls.wrap_socket(connection, server_side=True)
+        return connection, address
+
+    def format_line(self, kind: Shell, url: str | None = None) -> str:
         digest = hashlib.sha256(self.scripts[kind]).hexdigest()
-        return format_line(kind, digest, f"http://127.0.0.1:{self.server_port}", LINK)
+        return format_line(kind, digest, url or f"http://127.0.0.1:{self.server_port}", LINK)
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
@@ -148,7 +166,7 @@ def test_link_and_options_reach_the_worker_as_typed(root, machine, kind):
         (("python", "altered"), "download of Python was altered"),
         (("python", "shortened"), "download of Python was altered"),
         (("python", "cut"), "download of Python failed"),
-        (("python", "missing"), "root does not serve Python"),
+        (("python", "missing"), "returned error: 404"),
     ],
     ids=lambda value: "-".join(value) if isinstance(value, tuple) else "",
 )
@@ -192,12 +210,17 @@ def test_full_disk_is_reported_and_freed(root, machine, size, message):
     output = run(["unshare", "--mount", "sh", "-c", script, str(machine.home), *line]).stdout
 
     assert message in output
+    assert "No space left on device" in output or "Wrote only" in output
     assert output.endswith("free some disk space, and run the line again\nNothing was installed.\ncode 1, files: .\n")
 
 
 @pytest.mark.parametrize(
     ("program", "output", "message"),
-    [("uname", "Linux armv7l", "does not support Linux armv7l"), ("getconf", "glibc 2.17", "needs glibc 2.28")],
+    [
+        ("uname", "Linux armv7l", "does not support Linux armv7l"),
+        ("getconf", "glibc 2.17", "needs glibc 2.28"),
+        ("getconf", "32", "needs a 64-bit system"),
+    ],
 )
 def test_unsupported_system_is_rejected_before_any_download(root, machine, program, output, message):
     machine.add_program(program, f"echo {output}")
@@ -205,6 +228,184 @@ def test_unsupported_system_is_rejected_before_any_download(root, machine, progr
 
     assert message in result.stdout
     assert os.listdir(machine.home) == []
+
+
+def choose_downloader(machine: NewMachine, name: str) -> None:
+    """Leave only curl, only GNU Wget, or only BusyBox's shell and tools."""
+    if name != "curl":
+        machine.replace_curl_with_wget()
+    if name == "busybox":
+        for program in {*PROGRAMS, "wget"} - {"curl"}:
+            machine.link_program(program, "busybox")
+
+
+@pytest.fixture
+def closed_url() -> Iterator[str]:
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{unused.getsockname()[1]}"
+
+
+@pytest.mark.parametrize("downloader", DOWNLOADERS)
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_each_downloader_installs_without_warnings(root, machine, tmp_path, downloader, scheme):
+    choose_downloader(machine, downloader)
+    if (downloader, scheme) == ("busybox", "https"):
+        machine.link_program("openssl")  # BusyBox's own TLS lacks the root's ciphers
+    if scheme == "https":
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        for certificate in (issue_download_certificate(password=b"p"), issue_certificate(bytes(32), password=b"p")):
+            (tmp_path / "certificate").write_bytes(certificate)
+            context.load_cert_chain(tmp_path / "certificate", password=b"p")
+        context.set_ciphers(_TLS_1_2_CIPHERS)
+        root.tls = context
+    url = f"{scheme}://127.0.0.1:{root.server_port}"
+    output = run(machine.build_command(root.format_line(Shell.SH, url))).stdout
+
+    assert output.startswith(f"This installs a Task swarm worker from {url}\n")
+    assert output.endswith(f"{machine.installation}\nDownloading the worker...\nDownloading Python...\n{STARTED}")
+
+
+@pytest.mark.parametrize("downloader", DOWNLOADERS)
+def test_failed_download_shows_the_real_error(root, machine, closed_url, downloader):
+    choose_downloader(machine, downloader)
+    result = run(machine.build_command(root.format_line(Shell.SH, closed_url)))
+    assert re.search("Connection refused|Failed to connect", result.stdout)
+    assert "has changed" not in result.stdout
+    assert result.returncode != 0
+
+    root.fault = ("python", "missing")
+    output = run(machine.build_command(root.format_line(Shell.SH))).stdout
+    assert re.search(r"error: the download of Python failed\n( {7}.*\n)? {7}.*404", output)
+
+
+@pytest.mark.parametrize(
+    ("kind", "downloader"),
+    [
+        (Shell.SH, "curl"),
+        pytest.param(Shell.SH, "wget", marks=pytest.mark.wget),
+        pytest.param(Shell.POWERSHELL, "curl", marks=pytest.mark.powershell),
+    ],
+)
+def test_only_the_proxy_of_the_owners_settings_applies(root, machine, closed_url, kind, downloader):
+    choose_downloader(machine, downloader)
+    command = build_command(machine, kind, root.format_line(kind, closed_url))
+    home = machine.home if kind is Shell.SH else machine.home.parent / "profile"
+    proxy = f"http://127.0.0.1:{root.server_port}"
+    curlrc = ['-w "\\ntotal: %{time_total}\\n"', "include", "remote-name-all", "output = elsewhere", f"proxy = {proxy}"]
+    (home / ".curlrc").write_text("\n".join(curlrc))
+    (home / ".wgetrc").write_text(f"save_headers = on\nspider = on\nlogfile = elsewhere\nhttp_proxy = {proxy}\n")
+
+    assert run(command).stdout.endswith(STARTED)
+    assert not (machine.home / "elsewhere").exists()
+
+
+def test_curl_need_not_write_files(root, machine):
+    """The snap of curl may not write in hidden directories, even through an inherited descriptor."""
+    check = 'case " $* " in *" -o "*) exit 23; esac; [ -p /dev/stdout ] || exit 23'
+    machine.add_program("curl", f'{check}; exec {shutil.which("curl")} "$@"')
+
+    assert run(machine.build_command(root.format_line(Shell.SH))).stdout.endswith(STARTED)
+
+
+def test_missing_home_is_named(root, machine):
+    line = root.format_line(Shell.SH)
+    assert run(machine.build_command(f"unset HOME; {line}")).stdout.startswith("error: HOME is not set\n")
+    assert run(machine.build_command(f'unset HOME; XDG_DATA_HOME="$PWD" {line}')).stdout.endswith(STARTED)
+
+
+@pytest.mark.netns
+def test_noexec_mount_is_named_before_any_download(root, machine):
+    script = 'mount -t tmpfs -o noexec none "$0" && exec "$@"'
+    line = machine.build_command(root.format_line(Shell.SH))
+    output = run(["unshare", "--mount", "sh", "-c", script, str(machine.home), *line]).stdout
+
+    assert "noexec\n       set XDG_DATA_HOME" in output
+    assert "Downloading" not in output
+
+
+def run_restricted(root: MockRoot, machine: NewMachine, restriction: str, options: str = "--accept-code") -> str:
+    """Run the line in new namespaces, after a command that changes only those."""
+    machine.link_program("unshare")
+    line = machine.build_command(f"{root.format_line(Shell.SH)} {options}")
+    return run(["unshare", "-Urm", "sh", "-c", f'{restriction} && exec "$@"', "sh", *line]).stdout
+
+
+def imitate_setting(name: str, value: int) -> str:
+    """Return a command that shows a kernel setting. With parts of /proc covered, no sandbox can mount its own."""
+    return f"mount -t tmpfs none /proc/sys/kernel && echo {value} >/proc/sys/kernel/{name}"
+
+
+NO_NAMESPACES = "echo 0 >/proc/sys/user/max_user_namespaces"
+APPARMOR = imitate_setting("apparmor_restrict_unprivileged_userns", 1)
+#: A seccomp filter that makes unshare(2) fail with EPERM, as Docker's does.
+SECCOMP = """import ctypes, os, platform, struct, sys
+number = {"x86_64": 272, "aarch64": 97}[platform.machine()]
+rules = [(0x20, 0, 0, 0), (0x15, 0, 1, number), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
+code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *rule) for rule in rules))
+assert ctypes.CDLL(None).prctl(22, 2, struct.pack("HP", len(rules), ctypes.addressof(code))) == 0
+os.execvp(sys.argv[1], sys.argv[1:])
+"""
+
+
+@pytest.mark.sandbox
+@pytest.mark.parametrize(
+    ("restriction", "remedy"),
+    [
+        (NO_NAMESPACES, "echo user.max_user_namespaces=15000 |"),
+        (imitate_setting("unprivileged_userns_clone", 0), "echo kernel.unprivileged_userns_clone=1 |"),
+        (APPARMOR, textwrap.indent(apparmor.REMEDY, " " * 7)),
+        (f'{APPARMOR} && set -- {shlex.join([sys.executable, "-c", SECCOMP])} "$@"', "seccomp=unconfined"),
+        ("mount -t tmpfs none /proc/sys/kernel", "systempaths=unconfined"),
+    ],
+    ids=["limit", "debian", "apparmor", "seccomp", "masked-proc"],
+)
+def test_forbidden_namespaces_are_reported_before_any_download(root, machine, restriction, remedy):
+    machine.link_program("bwrap")
+    output = run_restricted(root, machine, restriction)
+
+    error = output[output.index("error: sent code needs a sandbox") :]
+    assert remedy in error
+    assert max(map(len, error.splitlines())) <= 80
+    assert os.listdir(machine.home) == []
+
+
+@pytest.mark.sandbox
+@pytest.mark.parametrize(
+    ("options", "needs_sandbox"),
+    [
+        ("--name pc", False),
+        ("--accept-code --sandbox off", False),
+        ("--sandbox=no --accept-code", False),
+        ("--accept-code --sandbox on", True),
+        ("--accept-code-from=ada", True),
+    ],
+)
+def test_namespaces_matter_only_for_a_sandbox(root, machine, options, needs_sandbox):
+    output = run_restricted(root, machine, NO_NAMESPACES, options)
+
+    assert ("needs a sandbox" if needs_sandbox else STARTED) in output
+
+
+@pytest.mark.sandbox
+def test_system_that_allows_a_sandbox_raises_no_alarm(root, machine):
+    assert STARTED in run_restricted(root, machine, "true")  # without bubblewrap
+
+    machine.add_program("unshare", "exit 1")  # as with an AppArmor profile for bubblewrap alone
+    machine.link_program("bwrap")
+    assert STARTED in run(machine.build_command(f"{root.format_line(Shell.SH)} --accept-code")).stdout
+
+
+@pytest.mark.powershell
+def test_smart_app_control_is_named(root, machine):
+    digest = hashlib.sha256(pack_python()).hexdigest()
+    python = f"$env:LOCALAPPDATA/task-swarm/worker-program/python-{digest[:12]}/python.exe"
+    error = "[Exception]::new('Cannot run', [ComponentModel.Win32Exception]::new(4551))"
+    block = f'function blocked {{ throw {error} }}; Set-Alias "{python}" blocked'
+    output = run(build_command(machine, Shell.POWERSHELL, f"{block}; {root.format_line(Shell.POWERSHELL)}")).stdout
+
+    assert "Nothing was installed.\nSmart App Control" in output
+    assert "WSL" in output
 
 
 def test_line_works_with_the_tools_of_a_mac(root, machine):

@@ -2,7 +2,7 @@
 
 import subprocess
 
-from swarm.worker.code import apparmor
+from swarm.process import apparmor
 
 
 def test_only_an_active_restriction_counts(tmp_path):

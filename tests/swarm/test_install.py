@@ -1,0 +1,110 @@
+"""The installation of packages, with the real pip and a small project."""
+
+import hashlib
+import os
+import shutil
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from swarm.installer.install import APP_CONTROL_ADVICE, InstallError, install, install_lock
+
+pytestmark = pytest.mark.slow
+
+MODULES = ("cli/worker/installed", "worker/start", "crawler/parsing/parser_process", "peer/node")
+
+
+def write_wheel(path: Path, files: dict[str, str]) -> Path:
+    name, version, *_ = path.name.split("-")
+    metadata = {
+        "METADATA": f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n",
+        "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+        "RECORD": "",
+    }
+    with zipfile.ZipFile(path, "w") as archive:
+        for member, text in files.items():
+            archive.writestr(member, text)
+        for member, text in metadata.items():
+            archive.writestr(f"{name}-{version}.dist-info/{member}", text)
+    return path
+
+
+def publish(index: Path, version: int) -> str:
+    """Add a version of a dependency to an index, and return its lock."""
+    wheel = write_wheel(index / f"tea-{version}-py3-none-any.whl", {"tea.py": f"version = {version}"})
+    return f"tea=={version} --hash=sha256:{hashlib.sha256(wheel.read_bytes()).hexdigest()}\n"
+
+
+@pytest.fixture
+def index(tmp_path, monkeypatch):
+    """A directory of packages, which only the owner's pip.conf names."""
+    for name in [name for name in os.environ if name.startswith("PIP_")]:
+        monkeypatch.delenv(name)
+    index = tmp_path / "index"
+    index.mkdir()
+    (tmp_path / "pip.conf").write_text(
+        f"[global]\nno-index = true\nfind-links = /missing\n[install]\nfind_links = {index}\n"
+    )
+    monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
+    return index
+
+
+@pytest.fixture(autouse=True)
+def bare_python(monkeypatch):
+    """The installer's Python has no copy of this project."""
+    monkeypatch.setattr(sys, "executable", os.path.realpath(sys.executable))
+
+
+def install_version(home: Path, version: int, lock: str, program: str = "import tea") -> Path:
+    """Install a version of the project, and return its directory."""
+    shutil.rmtree(home / "tmp", ignore_errors=True)
+    (home / "tmp").mkdir(parents=True)
+    files = {f"swarm/{module}.py": "" for module in MODULES}
+    files |= {"swarm/__init__.py": program, f"swarm/only_{version}.py": "", "rendezvous/__init__.py": ""}
+    files |= {"swarm/installer/worker.txt": lock, "swarm/installer/build.txt": ""}
+    install(home, write_wheel(home / f"tmp/task_swarm-{version}-py3-none-any.whl", files))
+    (metadata,) = home.glob(f"packages-*/task_swarm-{version}.dist-info")
+    return metadata.parent
+
+
+def test_only_the_index_of_the_owners_settings_applies(tmp_path, index, monkeypatch):
+    with (tmp_path / "pip.conf").open("a") as settings:
+        settings.write(f"prefix = ~/opt\nuser = true\ndry-run = true\nroot = {tmp_path}/elsewhere\nquiet = 3\n")
+    monkeypatch.setenv("PIP_REQUIRE_VIRTUALENV", "1")
+    monkeypatch.setenv("PIP_CONSTRAINT", str(tmp_path / "missing.txt"))
+    monkeypatch.setenv("PIP_PYTHON", str(tmp_path / "missing"))
+    (tmp_path / "lock").write_text(publish(index, 1))
+
+    install_lock(tmp_path / "lock", "--target", tmp_path / "target")
+
+    assert (tmp_path / "target/tea.py").read_text() == "version = 1"
+
+
+def test_dependencies_are_copied_unless_they_are_damaged_or_changed(tmp_path, index):
+    home = tmp_path / "home"
+    lock = publish(index, 1)
+    first = install_version(home, 1, lock)
+
+    index.rename(tmp_path / "away")
+    second = install_version(home, 2, lock)
+    (tmp_path / "away").rename(index)
+    names = {path.name for path in second.iterdir()} - {"__pycache__"}
+    assert names == {"dependencies.sha256", "swarm", "task_swarm-2.dist-info", "tea-1.dist-info", "tea.py"}
+    assert [path.name for path in second.glob("swarm/only_*")] == ["only_2.py"]
+
+    (second / "tea.py").write_text("damaged")
+    assert (first / "tea.py").read_text() == "version = 1"
+    shutil.rmtree(first)
+    assert (install_version(home, 3, lock) / "tea.py").read_text() == "version = 1"
+
+    assert (install_version(home, 4, publish(index, 2)) / "tea.py").read_text() == "version = 2"
+
+
+def test_library_that_windows_blocks_gets_advice(tmp_path, index):
+    error = "DLL load failed while importing _rust: An Application Control policy has blocked this file."
+    with pytest.raises(InstallError) as failure:
+        install_version(tmp_path / "home", 1, "", f"raise ImportError({error!r})")
+
+    assert failure.value.args[1:] == APP_CONTROL_ADVICE
