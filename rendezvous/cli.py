@@ -367,6 +367,7 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     examples=[
         ("invite one worker; valid for a week", "swarm-root invite"),
         ("invite 50 workers; valid for a day", "swarm-root invite --uses 50 --expires-in 1d"),
+        ("invite a worker that runs requesters' code", "swarm-root invite --compute"),
         ("invite a worker that may run jobs with credentials", "swarm-root invite --trusted"),
     ],
 )
@@ -385,14 +386,20 @@ def _create_profile(info: Any, environment: Mapping[str, str], *, key_id: str | 
     is_flag=True,
     help="Trust the one worker that uses the link to run private jobs and to settle spot checks.",
 )
-def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, trusted: bool = False) -> None:
+@click.option(
+    "--compute",
+    is_flag=True,
+    help="Add --accept-code --crawl off to the worker's line, here and on the link's page. Such a worker needs Linux.",
+)
+def invite(
+    settings: RootSettings, *, uses: int, expires_in: str, url: str | None, trusted: bool = False, compute: bool = False
+) -> None:
     """Create a join link for workers.
 
     This works whether or not the root is running. Only the link goes to stdout. The lines that install a worker on
     another machine go to stderr.
     """
     from rendezvous.api.http.auth import new_invite
-    from rendezvous.api.installer.scripts import describe_lines
     from rendezvous.api.tls import find_certificate_key
     from rendezvous.ledger.trust import format_invite_id
     from rendezvous.wiring import OPERATOR, new_trusted_invite
@@ -406,9 +413,9 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
         raise ConfigurationError("the root's URL is unknown because it has never run", hint="pass --url")
     valid_s = duration_of(expires_in, "--expires-in")
     secret, op = (
-        new_trusted_invite(expires_in_s=valid_s)
+        new_trusted_invite(expires_in_s=valid_s, is_compute=compute)
         if trusted
-        else new_invite(uses=uses, expires_in_s=valid_s, who=OPERATOR)
+        else new_invite(uses=uses, expires_in_s=valid_s, who=OPERATOR, is_compute=compute)
     )
     apply(settings, op)
     root_url = split_key_id(root_url)[0]
@@ -423,10 +430,26 @@ def invite(settings: RootSettings, uses: int, expires_in: str, url: str | None, 
     if trusted:
         command = add_location(settings, f"swarm-root trust revoke {format_invite_id(op.digest)}")
         print_text(f"to revoke this trust, run: {command}", err=True)
-    if not is_this_machine(urlsplit(root_url).hostname or ""):
-        click.echo("\n".join(describe_lines(format_join_link(link))), err=True)
-    elif url is None:
+    is_local = is_this_machine(urlsplit(root_url).hostname or "")
+    for paragraph in _describe_start(format_join_link(link), is_local=is_local, is_compute=compute):
+        click.echo(paragraph, err=True)
+    if is_local and url is None:
         _warn_local_link("run the root with --share or --public-url, or pass --url")
+
+
+def _describe_start(link: str, *, is_local: bool, is_compute: bool) -> list[str]:
+    """Return the paragraphs that show how to start an invited worker. The root's own machine needs no installation."""
+    from rendezvous.api.installer.scripts import build_line, describe_lines
+    from rendezvous.api.join_page import COMPUTE_OPTIONS
+    from swarm.installer.line import Shell
+    from swarm.protocol.signing import parse_join_link
+
+    if not is_compute:
+        return [] if is_local else describe_lines(link)
+    if is_local:
+        return [f"To start a worker that runs code, run:\n  {shlex.join(['swarm-worker', link])} {COMPUTE_OPTIONS}"]
+    line = build_line(Shell.SH, parse_join_link(link).url, link)
+    return [f"To install and start a worker that runs code, on Linux only, run:\n  {line} {COMPUTE_OPTIONS}"]
 
 
 @cli.group()

@@ -24,6 +24,7 @@ import msgspec
 import structlog
 from aiohttp import web
 
+from rendezvous.about import read_about
 from rendezvous.address_watch import AddressWatch
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
@@ -232,8 +233,10 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
     """
     settings.check()
     check_allowed_outputs(settings.allow_output, data=settings.data)
+    about = read_about(settings.about)
     async with contextlib.AsyncExitStack() as stack:
         start = _open_data_directory(stack, settings)
+        start.about = about
         _start_peer(stack, start)
         ledger = await _open_ledger(stack, start)
         await _open_payments(stack, start, ledger)
@@ -264,6 +267,7 @@ class _StartUp:
     ledger_location: str
     identity: RootIdentity
     signer: LocalSigner | None
+    about: tuple[str, ...] = ()
     peer: PeerThread | None = None
     peer_settings: Callable[[], PeerSettings | None] = lambda: None
     reconciler: Reconciler | None = None
@@ -368,6 +372,7 @@ async def _open_api_server(
         stop=stop,
         reconciler=start.reconciler,
         signer=start.signer,
+        about=start.about,
     )
     server = attach_peer(server, start.peer)
     stack.push_async_callback(server.checks.aclose)

@@ -175,6 +175,12 @@ class RootSettings:
         metavar="ADDRESS",
         many=True,
     )
+    about: Path | None = setting(
+        "plain text file that describes the project on the join page and the public status page",
+        default=None,
+        parse=directory,
+        metavar="FILE",
+    )
     public_status: bool = setting(
         "let anyone see the swarm's progress and its contributors at /status", default=False, parse=switch
     )

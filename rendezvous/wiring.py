@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
@@ -33,7 +32,7 @@ from rendezvous.api.dispatch.waker import Assigner, Waker
 from rendezvous.api.families.base import Services
 from rendezvous.api.families.spot_checks import SpotChecks
 from rendezvous.api.faults import update_fault_alerts
-from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_key
+from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_invite_secret, new_key
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import Caller
 from rendezvous.api.key_directory import KeyDirectory
@@ -158,6 +157,7 @@ async def build_server(
     stop: asyncio.Event,
     reconciler: Reconciler | None = None,
     signer: DigestSigner | None = None,
+    about: tuple[str, ...] = (),
 ) -> ApiServer:
     """Assemble the API server and load the known workers from the ledger."""
     metrics = Metrics()
@@ -259,6 +259,7 @@ async def build_server(
         metrics=metrics,
         readiness=readiness,
         trusted_proxies=settings.trusted_proxy,
+        about=about,
         has_public_status=settings.public_status,
         clock=time.monotonic,
         wall=ledger.now,
@@ -423,9 +424,9 @@ async def ensure_operator_key(directory: RootDirectory, ledger: Ledger, charter:
         await ledger.call(PutKey(digest=digest, role=Role.OPERATOR, owner=owner))
 
 
-def new_trusted_invite(*, expires_in_s: float) -> tuple[str, PutTrustedInvite]:
+def new_trusted_invite(*, expires_in_s: float, is_compute: bool = False) -> tuple[str, PutTrustedInvite]:
     """Return the secret of an invite that confers trust, and the operation that stores its hash."""
-    secret = TRUSTED_INVITE_PREFIX + secrets.token_urlsafe(16)
+    secret = TRUSTED_INVITE_PREFIX + new_invite_secret(is_compute=is_compute)
     return secret, PutTrustedInvite(digest=digest_of(secret), expires_in_s=expires_in_s, who=OPERATOR)
 
 

@@ -13,7 +13,7 @@ from swarm.formatting.durations import format_run_time, format_time
 _COLUMNS: Final = ("Workers", "Tasks", f"Last {RECENT_DAYS} days", "Time")
 
 
-def render_page(status: PublicStatus, join_link: str | None) -> str:
+def render_page(status: PublicStatus, join_link: str | None, about: Sequence[str]) -> str:
     """Return the page. Only an open swarm has a ``join_link``."""
     figures = {
         "Accepted tasks": f"{status.accepted_tasks:,}",
@@ -23,7 +23,7 @@ def render_page(status: PublicStatus, join_link: str | None) -> str:
         "Waiting tasks": f"{status.waiting_tasks:,}",
     }
     items = "".join(f"<li><span>{label}</span><b>{value}</b></li>" for label, value in figures.items())
-    parts = [f"<ul class='figures'>{items}</ul>"]
+    parts = [render_about(about), f"<ul class='figures'>{items}</ul>"]
     if join_link is not None:
         parts.append(
             f"<p>Anyone can help: <a href='{html.escape(join_link)}'>run a worker</a>. "
@@ -35,6 +35,10 @@ def render_page(status: PublicStatus, join_link: str | None) -> str:
         f"<p class='note'>Updated {format_time(status.updated_at)}. Also as <a href='status.json'>JSON</a>.</p>",
     ]
     return page("Swarm status", "".join(parts))
+
+
+def render_about(paragraphs: Sequence[str]) -> str:
+    return "".join(f"<p class='about' dir='auto'>{html.escape(text)}</p>" for text in paragraphs)
 
 
 def _render_chart(days: Sequence[DailyTasks]) -> str:

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from rendezvous.api import pages
 from rendezvous.api.http.request import Call, CustomResponse
+from rendezvous.api.join_page import format_open_link
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.public_page import render_page
 from rendezvous.api.public_summary import PublicStatus, read_summary
@@ -25,8 +26,9 @@ async def public_status_page(server: ApiServer, call: Call) -> web.Response | Re
     summary = await _get_summary(server)
     if isinstance(summary, Refusal):
         return summary
-    link = pages.format_open_link(server.publisher.charter)
-    return web.Response(text=render_page(summary, link), content_type="text/html", headers=pages.HEADERS | _HEADERS)
+    link = format_open_link(server.publisher.charter)
+    text = render_page(summary, link, server.about)
+    return web.Response(text=text, content_type="text/html", headers=pages.HEADERS | _HEADERS)
 
 
 async def public_status(server: ApiServer, call: Call) -> CustomResponse[PublicStatus] | Refusal:

@@ -135,6 +135,7 @@ class ApiServer:
         live_output: holds the output of running calls.
         space: keeps one job from filling the store.
         components: the topic, Kubo node and chain, for display.
+        about: the paragraphs that present the project on its public pages.
         has_public_status: whether anyone may read ``public_summary``.
         public_summary: caches the swarm's progress and its contributors.
     """
@@ -207,6 +208,7 @@ class ApiServer:
         lambda self: SpaceGuard(self.ledger, self.store, self.cleanup.refused_at), takes_self=True
     )
     components: Components = attrs.field(factory=Components)
+    about: tuple[str, ...] = ()
     has_public_status: bool = False
     public_summary: AsyncCache[PublicStatus | Refusal] = attrs.Factory(
         lambda self: AsyncCache(ttl_s=PUBLIC_STATUS_TTL_S, clock=self.clock), takes_self=True

@@ -10,7 +10,7 @@ from typing import Final
 
 from aiohttp import web
 
-from rendezvous.api import pages, uploads
+from rendezvous.api import invites, pages, uploads
 from rendezvous.api.http.request import Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.installer import routes as installer
@@ -104,6 +104,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("GET", "/settings", pages.settings, enveloped=True),
     Route("POST", "/v1/successor", pages.successor),
     Route("POST", "/v1/enrolments", enrol.enrol, status=201, has_hello=True),
+    Route("POST", "/v1/link-checks", invites.check_link),
     Route("GET", "/.well-known/http-message-signatures-directory", signing_keys.directory, media=DIRECTORY_TYPE),
     Route("GET", "/healthz", status.healthz, limited=False),
     Route("GET", "/readyz", status.readyz, limited=False),
@@ -301,6 +302,7 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/credit", credit.update_credit, roles=_WORKER),
     Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
+    Route("POST", "/v1/invites", invites.create_invite, roles=_OPERATOR, status=201),
     Route("GET", "/v1/workers", workers.workers, roles=_OWNER, item=workers.WorkerView, queries=_PAGED),
     Route("GET", "/v1/workers/{id}", workers.worker, roles=_OPERATOR),
     Route(

@@ -51,6 +51,7 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "trusted_proxy",
         "admission",
         "allow",
+        "about",
         "public_status",
     ),
     "Scheduling": (

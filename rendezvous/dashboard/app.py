@@ -26,7 +26,7 @@ from rendezvous.api.http.envelope import STATUS_OF, data_response, error_respons
 from rendezvous.api.http.page_routes import add_page
 from rendezvous.api.http.rate_limit import client_address
 from rendezvous.api.http.request import Caller
-from rendezvous.api.pages import format_open_link
+from rendezvous.api.join_page import format_open_link
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.login import LINK_TTL_S, LOGIN_TTL_S, Login, Logins, is_https, is_same_origin
 from rendezvous.dashboard.names import WorkerNames

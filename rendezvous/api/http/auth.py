@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 CACHE_S: Final = 5.0
 MAX_CACHED: Final = 10_000
 MAX_KEY_CHARS: Final = 128
+#: Marks an invite for computing. Only the join page reads it, so a link cannot make a worker accept code.
+COMPUTE_INVITE_PREFIX: Final = "compute-"
 _PREFIX: Final = {Role.WORKER: "swk_", Role.REQUESTER: "srq_", Role.OPERATOR: "sop_"}
 
 
@@ -36,9 +38,15 @@ def new_key(role: Role) -> str:
     return _PREFIX[role] + secrets.token_urlsafe(32)
 
 
-def new_invite(*, uses: int, expires_in_s: float, who: str | None = None) -> tuple[str, PutInvite]:
+def new_invite_secret(*, is_compute: bool) -> str:
+    return (COMPUTE_INVITE_PREFIX if is_compute else "") + secrets.token_urlsafe(16)
+
+
+def new_invite(
+    *, uses: int, expires_in_s: float, who: str | None = None, is_compute: bool = False
+) -> tuple[str, PutInvite]:
     """Return a new invite's secret and the operation that stores its hash."""
-    secret = secrets.token_urlsafe(16)
+    secret = new_invite_secret(is_compute=is_compute)
     return secret, PutInvite(digest=digest_of(secret), uses=uses, expires_in_s=expires_in_s, who=who)
 
 

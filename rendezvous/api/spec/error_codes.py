@@ -48,6 +48,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "public_status": frozenset({_C.NOT_FOUND}),
     "public_status_page": frozenset({_C.NOT_FOUND}),
     "change_rules": frozenset({_C.BAD_URL}),
+    "check_link": frozenset({_C.LEDGER_UNAVAILABLE}),
     "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE},
     "complete": _NOT_HELD
     | {

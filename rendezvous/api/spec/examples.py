@@ -45,6 +45,8 @@ PATH_PARAMETERS: Final[Mapping[str, Mapping[str, Any]]] = {
 
 BODIES: Final[Mapping[str, Any]] = {
     "submit": _SUBMISSION,
+    "create_invite": {"uses": 10, "compute": True},
+    "check_link": {"fragment": "INVITE.KEYID"},
     "open_job": {"name": "tea spider"},
     "heartbeat": {"is_drop_in": False},
     "reserve_space": {"size_bytes": 20_000_000},

@@ -28,7 +28,7 @@ TAGS: Final = (
     ("results", "Download result content by CID.", ("/v1/content",)),
     ("workers", "The worker protocol and worker management.",
      ("/v1/enrolments", "/v1/session", "/v1/peer", "/v1/turns", "/v1/blocks", "/v1/robots", "/v1/signing-key",
-      "/v1/credit", "/v1/workers")),
+      "/v1/credit", "/v1/workers", "/v1/invites", "/v1/link-checks")),
     ("rules", "Pauses, quarantines, version pins and other operator actions.", ("/v1/rules", "/v1/admin")),
     ("queue", "Inspect, export and import the task queue.", ("/v1/queue",)),
     ("health", "Status, alerts and monitoring.",

@@ -153,6 +153,12 @@ class WorkerReader(Reader):
         """
         return [(row.uses_left, row.expires_at) for row in self._database.rows(sql, now=now)]
 
+    def count_invite_uses(self, digest: bytes, *, now: float) -> int:
+        """Return the remaining uses of an ordinary invite. They are negative while it is suspended."""
+        sql = "SELECT uses_left FROM invites WHERE digest = :digest AND expires_at > :now"
+        row = self._database.row(sql, digest=digest, now=now)
+        return 0 if row is None else int(row.uses_left)
+
     def has_login_ended(self, login: str, *, era: int) -> bool:
         """Return whether the user of a dashboard login has logged out, or a recovery has begun since it was created."""
         sql = "SELECT 1 FROM challenges WHERE challenge = :login AND address = :logout"

@@ -21,10 +21,11 @@ def test_names_stay_text_and_fit_a_phone(visitor, root):
 
 
 def test_shared_join_link_completes_the_commands(visitor, root):
-    visitor.goto("/join/?utm_source=newsletter#invite.key")
+    fragment = f"#invite.{root.stage.server.publisher.key_id}"
+    visitor.goto(f"/join/?utm_source=newsletter{fragment}")
 
-    expect(visitor.locator("#join")).to_contain_text(f"swarm-worker '{root.url}/join#invite.key'")
-    buttons = visitor.locator(".copyable button")
+    expect(visitor.locator("#join")).to_contain_text(f"swarm-worker '{root.url}/join{fragment}'")
+    buttons = visitor.get_by_role("button", name="Cop")
     buttons.nth(0).click()
     buttons.nth(1).click()
     assert buttons.all_inner_texts()[:2] == ["Copy", "Copied"]
@@ -38,3 +39,14 @@ def test_visitor_of_an_open_swarm_needs_no_operator(visitor):
     visitor.goto("/")
     visitor.get_by_role("link", name="public status").click()
     expect(visitor.get_by_role("heading", name="Swarm status")).to_be_visible()
+
+
+def test_open_swarm_has_a_link_for_computing(dashboard):
+    dashboard.goto("/workers/add")
+    dashboard.get_by_label("The worker will").select_option("true")
+    dashboard.get_by_role("button", name="Create join link").click()
+    dashboard.goto("/join#" + dashboard.locator("#link").inner_text().partition("#")[2])
+
+    expect(dashboard.locator("#instructions")).to_have_attribute("aria-busy", "false")
+    expect(dashboard.locator("#line-sh")).to_be_visible()
+    expect(dashboard.locator("#line-sh")).to_contain_text("--accept-code --crawl off")

@@ -26,11 +26,10 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
 
 
 def create_link(dashboard: Page) -> str:
-    """Create an invite from the overview, and return the link in the command that is shown."""
+    """Create an invite from the overview, and return the link that is shown."""
     dashboard.get_by_role("link", name="Add a worker").first.click()
     dashboard.get_by_role("button", name="Create join link").click()
-    program, link, option = shlex.split(dashboard.locator("#join").inner_text())
-    assert (program, option) == ("swarm-worker", "--accept-code")
+    link = dashboard.locator("#link").inner_text()
     assert shlex.split(dashboard.locator("#line-sh").inner_text())[-1] == link
     return link
 
@@ -38,8 +37,8 @@ def create_link(dashboard: Page) -> str:
 def test_invite_admits_one_worker_and_is_logged(dashboard: Page, root: Root) -> None:
     link = create_link(dashboard)
     dashboard.context.grant_permissions(["clipboard-read"])
-    dashboard.get_by_role("button", name="Copy").last.click()
-    assert dashboard.evaluate("navigator.clipboard.readText()").strip() == f"swarm-worker '{link}' --tasks words"
+    dashboard.get_by_role("button", name="Copy").first.click()
+    assert dashboard.evaluate("navigator.clipboard.readText()").strip() == link
     assert accessibility_problems(dashboard) == []
 
     stage, parsed = root.stage, parse_join_link(link)
@@ -51,22 +50,6 @@ def test_invite_admits_one_worker_and_is_logged(dashboard: Page, root: Root) -> 
     assert statuses == [True, False]
     dashboard.goto("/history")
     expect(dashboard.get_by_role("row", name="invited 1 worker operator").first).to_be_visible()
-
-
-def test_join_page_completes_the_command_only_for_a_valid_link(visitor: Page, root: Root) -> None:
-    for path in ("/join#a-b_c.12D3Koo", "/join#a-b_c.tls.12D3Koo"):
-        assert accessibility_problems(visitor, path) == []
-        expect(visitor.locator("#join")).to_have_text(f"swarm-worker '{root.url}{path}' --accept-code")
-        expect(visitor.locator("#join-tasks")).to_have_text(f"swarm-worker '{root.url}{path}' --tasks words")
-        for line in ("#line-sh", "#line-ps1"):
-            expect(visitor.locator(line)).to_contain_text(f" '{root.url}' '{root.url}{path}'")
-        expect(visitor.locator("#install")).to_contain_text(f"'{root.url}/wheels/task_swarm-")
-        expect(visitor.get_by_text("with the full join link")).to_be_hidden()
-
-    for path in ("/join#it's.broken", "/join"):
-        visitor.goto(path)
-        expect(visitor.locator("#join")).to_have_text("swarm-worker 'LINK' --accept-code")
-        expect(visitor.get_by_text("with the full join link")).to_be_visible()
 
 
 def test_failing_worker_is_shown_by_name_with_its_attempts(dashboard: Page, root: Root) -> None:

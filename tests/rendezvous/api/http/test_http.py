@@ -55,7 +55,7 @@ async def test_join_page_links_to_the_roots_wheel_by_its_digest(tmp_path: Path) 
     async with running_api(tmp_path, public_url="https://root.example/swarm") as api:
         async with api.http.get(f"{api.url}/join") as response:
             page = await response.text()
-        ((path, digest),) = re.findall(r"https://root\.example/swarm(/wheels/\S+\.whl)#sha256=(\w+)", page)
+        ((path, digest),) = set(re.findall(r"https://root\.example/swarm(/wheels/\S+\.whl)#sha256=(\w+)", page))
         async with api.http.get(api.url + path) as response:
             assert hashlib.sha256(await response.read()).hexdigest() == digest
         assert "--allow-insecure-host" not in page

@@ -1,0 +1,60 @@
+"""The text of ``--about``, with which a project presents itself on the join page and the public status page."""
+
+from __future__ import annotations
+
+import io
+import re
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarm.errors import ConfigurationError, MalformedInput
+
+log = structlog.get_logger()
+
+#: About a screen of a phone, so that the instructions for joining stay in reach.
+MAX_CHARACTERS: Final = 2_000
+#: Leaves room for any encoding and indentation.
+_MAX_BYTES: Final = 64 * 1024
+_AS_UTF8: Final = "save it as plain text (UTF-8)"
+
+
+def read_about(path: Path | None) -> tuple[str, ...]:
+    """Return the paragraphs of a file, which blank lines separate.
+
+    Raises:
+        ConfigurationError: The file is unreadable, empty, too long or not plain text.
+    """
+    if path is None:
+        return ()
+    try:
+        with path.expanduser().open("rb") as file:
+            data = file.read(_MAX_BYTES + 1)
+    except OSError as exc:
+        raise ConfigurationError(
+            f"cannot read --about {path}: {exc.strerror}", hint="pass the path of a text file"
+        ) from exc
+    blocks = re.split(r"\n\s*\n", "\n".join(_decode(data, path).splitlines()))
+    paragraphs = tuple(" ".join(block.split()) for block in blocks if block.strip())
+    if len(data) > _MAX_BYTES or sum(map(len, paragraphs)) > MAX_CHARACTERS:
+        raise ConfigurationError(f"--about {path} is too long", hint=f"shorten it to {MAX_CHARACTERS:,} characters")
+    if not paragraphs:
+        raise ConfigurationError(f"--about {path} is empty", hint="describe the project in it, or omit the option")
+    return paragraphs
+
+
+def _decode(data: bytes, path: Path) -> str:
+    from swarm.crawler.inputs.plain_text import UNREADABLE, open_text
+
+    try:
+        text = open_text(io.BytesIO(data))
+    except MalformedInput as exc:
+        raise ConfigurationError(f"--about {path} is {exc}", hint=_AS_UTF8) from exc
+    with text.lines as lines:
+        content = lines.read()
+    if UNREADABLE in content[:MAX_CHARACTERS]:
+        raise ConfigurationError(f"--about {path} has damaged characters", hint=_AS_UTF8)
+    if text.guessed:
+        log.warning("about_encoding_guessed", encoding=text.encoding, todo=f"if --about looks wrong, {_AS_UTF8}")
+    return content.lstrip("\N{ZERO WIDTH NO-BREAK SPACE}")
