@@ -78,12 +78,12 @@ class Router:
             return gap
         return gap._replace(is_doubt=True) if gap.loses_output else None
 
-    def reject(self, subject: str, obstacle: Obstacle | None) -> GapError | None:
+    def reject(self, subject: str, obstacle: Obstacle | None, *, may_accept: bool = True) -> GapError | None:
         """Return the error for a subject such as "f()" that cannot move, unless the workers' results count."""
         if (gap := self.weigh(obstacle)) is None:
             return None
         if not gap.is_doubt:
-            return self.fail(subject, gap)
+            return self.fail(subject, gap, may_accept=may_accept)
         NOTICES.add(f"Results of {subject} are used, although {gap.details}", key=f"{subject} {gap.headline}")
         return None
 

@@ -154,5 +154,9 @@ def test_the_options_that_are_named_for_a_cache_supply_it_without_its_token(call
     done = caller.run_swarm("-c", source)
     assert done.stdout == "text/model True\n", done.stderr
     assert f"HF_HUB_OFFLINE=1 swarm python --read {cache} --env HF_HUB_OFFLINE" in done.stderr
+    done = caller.run_swarm("--no-local", "-c", source)  # like a paid job
+    assert (done.returncode, done.stderr.count("--read")) == (1, 1), done.stderr
+    assert f"HF_HUB_OFFLINE=1 swarm python --read {cache} --env HF_HUB_OFFLINE" in done.stderr
+    assert "--accept-gaps" not in done.stderr
     done = caller.run_swarm("--read", cache, "--env", "HF_HUB_OFFLINE", "-c", source, HF_HUB_OFFLINE="1")
     assert done.stdout == "text/model False\n", done.stderr

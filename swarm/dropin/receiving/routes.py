@@ -198,7 +198,10 @@ class Outcomes:
         return is_success, value
 
     def _reject(self, gap: Obstacle | None) -> GapError | None:
-        return None if self._route.gaps is None else self._route.gaps.router.reject(f"{self._route.name}()", gap)
+        if self._route.gaps is None:
+            return None
+        has_started = self.result.reason != Reason.SETUP_FAILED  # otherwise, there is no result to accept
+        return self._route.gaps.router.reject(f"{self._route.name}()", gap, may_accept=has_started)
 
     def _fail(self, obstacle: Obstacle) -> GapError:
         """Return the error for changes that no option lets a worker make."""
