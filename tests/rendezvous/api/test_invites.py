@@ -79,3 +79,18 @@ async def test_command_prints_one_line_for_computing(tmp_path, capsys, url, prog
     words = shlex.split(line)
     assert (words[0], words[-4:]) == (program, [link, "--accept-code", "--crawl", "off"])
     assert parse_join_link(link).invite.startswith("compute-")
+
+
+@pytest.mark.slow
+async def test_invites_of_a_restored_root_are_suspended(tmp_path):
+    backup = str(tmp_path / "backup")
+    async with running_api(tmp_path / "old", admission="invite") as api:
+        invites = [new_invite(uses=1, expires_in_s=600), new_trusted_invite(expires_in_s=600)]
+        for _, op in invites:
+            await api.server.ledger.call(op)
+    assert await asyncio.to_thread(run, ["backup", backup, "--data", str(tmp_path / "old/root")]) == 0
+    assert await asyncio.to_thread(run, ["restore", backup, "--data", str(tmp_path / "new/root")]) == 0
+
+    async with running_api(tmp_path / "new", admission="invite") as api:
+        key = api.server.publisher.key_id
+        assert [await check(api, f"{secret}.{key}") for secret, _ in invites] == ["suspended"] * 2
