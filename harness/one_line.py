@@ -19,6 +19,7 @@ from harness.scene import PROJECT
 from harness.tied import make_run_directory
 from swarm.dropin.hosts.downloads import ensure_wheel, name_file
 from swarm.installer.install import SOURCE_PACKAGES
+from swarm.installer.python import WORKER_PYTHON
 
 #: The user "nobody".
 USER_ID = 65534
@@ -31,14 +32,14 @@ HOME_NAME = "Zoë d'Été $HOME"
 INSTALLATION = ".local/share/task-swarm/worker-program"
 
 
-def resolve_locks(platform: str, *locks: str) -> list[dict[str, Any]]:
+def resolve_locks(platform: str, *locks: str, python: str = WORKER_PYTHON) -> list[dict[str, Any]]:
     """Return the file of each package in some of the installer's locks, for one of uv's platforms.
 
     This fails if a package would need a compiler there.
     """
     command = [find_uv_bin(), "pip", "compile", *(f"swarm/installer/{lock}.txt" for lock in locks), "--no-deps"]
     command += ["--only-binary=:all:", *(f"--no-binary={name}" for name in SOURCE_PACKAGES), "--format=pylock.toml"]
-    command += [f"--python-platform={platform}", "--python-version=3.13", f"--python={sys.executable}"]
+    command += [f"--python-platform={platform}", f"--python-version={python}", f"--python={sys.executable}"]
     command += ["--system-certs", "--no-python-downloads", "--quiet"]
     environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": "14.0"}
     if index := os.environ.get("PIP_INDEX_URL"):

@@ -45,7 +45,7 @@ SENTENCES: Final[Sentences] = {
     "pacing_recovered": "The shared rate limits at {address} are available again.",
     "pay_desk_failed": "Payments failed unexpectedly.",
     "pay_desk_waits": "Payments are delayed: {reason}",
-    "python_unavailable": "A new worker cannot get Python from this root: {reason}",
+    "python_unavailable": "A worker cannot get Python from this root: {reason}",
     "robots_unavailable": "The robots.txt of {origin} is unavailable: {why}",
     "root_address_changed": "The root is now at {url}",
     "store_uploaded": "Uploaded the stored results to {store}",

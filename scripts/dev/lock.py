@@ -1,7 +1,7 @@
 """Write or check the lock files. Usage: python scripts/lock.py [--check | --upgrade | --python]
 
 A lock pins every dependency by hash and names no index. Its first line is a digest of the requirements in
-pyproject.toml, so ``--check`` needs no network. The Python of the one-line installer changes only with ``--python``.
+pyproject.toml, so ``--check`` needs no network. The Pythons that a root serves change only with ``--python``.
 """
 
 from __future__ import annotations
@@ -35,13 +35,15 @@ LOCKS = {
 }
 #: The one-line installer reads these from the wheel.
 PACKAGED = {"worker": "worker.txt", "worker-build": "build.txt", "worker-uv": "uv.txt"}
-#: Its platforms, with the oldest system that each supports.
+#: Its platforms, with the oldest system that each supports. ``swarm.installer.python`` checks for the same versions.
 SYSTEMS = {
     "linux-64": {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"},
     "linux-aarch64": {"__unix": "0", "__linux": "4.18", "__glibc": "2.28"},
     "osx-arm64": {"__unix": "0", "__osx": "14.0"},
     "win-64": {"__win": "10"},
 }
+#: What the worker's own Python includes beside the interpreter.
+WORKER_PROGRAMS = {"linux-64": ("bubblewrap",)}
 #: Python requires these, but a worker has no windows, and links no programs.
 UNUSED_CONDA_PACKAGES = ("ld_impl", "pip", "tk")
 #: The oldest supported Python. Newer versions get the same pins (``--universal``).
@@ -94,31 +96,45 @@ def write_locks() -> None:
 
 
 def write_python_lock() -> None:
+    from rendezvous.api.installer.python import write_archive
+    from swarm.content.environment import PYTHONS
+    from swarm.installer.python import LOCK_FILE, WORKER_PYTHON
+
+    lock: dict[str, dict[str, object]] = {version: {} for version in PYTHONS}
+    for version, builds in lock.items():
+        for platform in SYSTEMS:
+            specs = [f"python {version}.*"]
+            if version == WORKER_PYTHON:
+                specs += WORKER_PROGRAMS.get(platform, ())
+            elif platform == "win-64":  # it runs no sent code
+                continue
+            packages = solve_packages(specs, platform)
+            with tempfile.TemporaryDirectory() as directory:
+                builds[platform] = {"sha256": write_archive(packages, Path(directory, "python")), "packages": packages}
+    LOCK_FILE.write_text(json.dumps(lock, indent=2) + "\n")
+    print(f"wrote {LOCK_FILE.relative_to(ROOT)}", flush=True)
+    os._exit(0)  # do not finalize the interpreter while rattler's threads run
+
+
+def solve_packages(specs: list[str], platform: str) -> dict[str, str]:
+    """Return the digests of the conda packages that meet some requirements, by their paths in the channel."""
     import installer
 
-    from rendezvous.api.installer.python import CHANNEL, LOCK_FILE, write_archive
+    from rendezvous.api.installer.python import CHANNEL
 
     sys.path.append(str(installer.install_rattler()))
     import rattler
 
-    builds = {}
-    for platform, system in SYSTEMS.items():
-        virtual = [
-            rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0"))
-            for name, version in system.items()
-        ]
-        specs = [f"python {installer.PYTHONS[0]}.*"]
-        records = asyncio.run(rattler.solve([CHANNEL], specs, platforms=[platform, "noarch"], virtual_packages=virtual))
-        packages = {
-            f"{record.subdir}/{record.file_name}": record.sha256.hex()
-            for record in sorted(records, key=lambda record: record.file_name)
-            if not record.name.normalized.startswith(UNUSED_CONDA_PACKAGES)
-        }
-        with tempfile.TemporaryDirectory() as directory:
-            builds[platform] = {"sha256": write_archive(packages, Path(directory, "python")), "packages": packages}
-    LOCK_FILE.write_text(json.dumps(builds, indent=2) + "\n")
-    print(f"wrote {LOCK_FILE.relative_to(ROOT)}", flush=True)
-    os._exit(0)  # do not finalize the interpreter while rattler's threads run
+    virtual = [
+        rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0"))
+        for name, version in SYSTEMS[platform].items()
+    ]
+    records = asyncio.run(rattler.solve([CHANNEL], specs, platforms=[platform, "noarch"], virtual_packages=virtual))
+    return {
+        f"{record.subdir}/{record.file_name}": record.sha256.hex()
+        for record in sorted(records, key=lambda record: record.file_name)
+        if not record.name.normalized.startswith(UNUSED_CONDA_PACKAGES)
+    }
 
 
 def main() -> None:

@@ -6,8 +6,9 @@ Choosing a root and retrying are left to ``swarm.api.enrolment`` and ``swarm.api
 from __future__ import annotations
 
 import ssl
-from collections.abc import Mapping
-from typing import Final
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from typing import Final, cast
 
 import httpx
 import trio
@@ -62,12 +63,32 @@ async def call(
     response.stream = httpx.ByteStream(b"")
     if response.is_success:
         return content
-    error = parse_error_response(response.status_code, content) or parse_proxy_error(url, response.status_code)
+    raise _parse_failure(url, response.status_code, content)
+
+
+async def download(
+    http: httpx.AsyncClient, url: str, receive: Callable[[bytes], Awaitable[None]], *, timeout_s: float
+) -> None:
+    """Pass each chunk of a public file to ``receive``. It raises the errors of ``call``.
+
+    ``timeout_s`` limits each wait for the root, so a slow download can take any time.
+    """
+    try:
+        async with http.stream("GET", url, timeout=httpx.Timeout(timeout_s, connect=REQUEST_TIMEOUT_S)) as response:
+            if not response.is_success:
+                raise _parse_failure(url, response.status_code, await _read_body(response, url))
+            async with aclosing(cast("AsyncGenerator[bytes]", response.aiter_bytes())) as chunks:
+                async for chunk in chunks:
+                    await receive(chunk)
+    except (httpx.HTTPError, ssl.SSLError) as exc:
+        raise unreachable(url, exc, hint=_proxy_hint(url)) from exc
+
+
+def _parse_failure(url: str, status: int, content: bytes) -> Exception:
+    error = parse_error_response(status, content) or parse_proxy_error(url, status)
     if error is not None:
-        raise error
-    raise ApiUnreachable(
-        url, f"received HTTP {response.status_code} from a server that is not a swarm root", hint=_proxy_hint(url)
-    )
+        return error
+    return ApiUnreachable(url, f"received HTTP {status} from a server that is not a swarm root", hint=_proxy_hint(url))
 
 
 async def pin_address(url: str) -> str:

@@ -11,7 +11,7 @@ import math
 import os
 import random
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +20,7 @@ import httpx
 import structlog
 import trio
 
-from swarm.api.calls import REQUEST_TIMEOUT_S, call
+from swarm.api.calls import REQUEST_TIMEOUT_S, call, download
 from swarm.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.api.parts import BodySplitter, transfer_time_s
 from swarm.api.proxy import create_http_client
@@ -69,6 +69,8 @@ MAX_SPACE_REQUESTS: Final = 60
 SPARE_SPACE_S: Final = 5.0
 #: Many workers may share a slow root.
 INPUT_BLOCK_TIMEOUT_S: Final = 120.0
+#: The root may have to download it first.
+PYTHON_TIMEOUT_S: Final = 600.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
 #: a root that restarts repeatedly.
 STABLE_SESSION_S: Final = 5.0
@@ -314,6 +316,10 @@ class ApiClient(ApiMember):
     async def fetch_input_block(self, task: str, cid: Cid, block: Cid) -> bytes:
         """Download an unverified block of a task's input. It raises the errors of ``fetch_input_permit``."""
         return await self._call("GET", f"/v1/tasks/{task}/inputs/{cid}/blocks/{block}", timeout_s=INPUT_BLOCK_TIMEOUT_S)
+
+    async def download_python(self, sha256: str, receive: Callable[[bytes], Awaitable[None]]) -> None:
+        """Pass an unverified build of Python to ``receive``. May raise ``ApiError`` or ``ApiUnreachable``."""
+        await download(self._http, f"{self.url}/install/python/{sha256}", receive, timeout_s=PYTHON_TIMEOUT_S)
 
     async def send_live_output(self, task: str, output: NewOutput) -> bool:
         """Send a running call's new output, and return whether the root has accepted it."""

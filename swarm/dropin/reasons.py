@@ -201,9 +201,7 @@ CLASS_SETUP: Final = Obstacle(
 # What the pool or its swarm is.
 UNSENDABLE: Final = Obstacle("unsendable", "workers cannot help:\n\t{}")
 MISSING_PYTHON: Final = Obstacle(
-    "python",
-    "no worker can get Python {}",
-    "To let workers help, their owners can run 'uv python install {}', and restart them.",
+    "python", "no worker can get Python {}", "Run your program with a version that they have."
 )
 FULL_ROOT: Final = Obstacle(
     "disk",

@@ -107,7 +107,7 @@ class Notices:
         counts = collections.Counter(package.name for package in dependencies.lock.packages)
         if varying := [name for name, count in counts.items() if count > 1]:
             lines.append(f"It may also have other versions of {list_names(varying)}.")
-        self.add("\n".join([*lines, f"Its owner can run 'uv python install {OWN_PYTHON}', and restart it."]))
+        self.add("\n".join([*lines, f"Its owner can install Python {OWN_PYTHON}, and restart it."]))
 
     def add_partial(self, function: str) -> None:
         self.add(f"{function}() looked for too many things that its worker lacks.\nOnly the first were checked.")

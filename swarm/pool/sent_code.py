@@ -70,7 +70,8 @@ class SentRoute(Route):
         if self.labels and self.code is not None:
             return (
                 f"No worker with Python {self.code.python} accepts your code, so {self.name}() is waiting.\n"
-                f"To start one, run:\n  uv python install {self.code.python}\n  {command}"
+                f"To start one, run:\n  {command}\n"
+                "Or run your program with a version that the workers have."
             )
         return f"No worker accepts your code, so {self.name}() is waiting. To start one, run:\n  {command}"
 

@@ -534,6 +534,7 @@ class _Pipeline:
             on_received=self._counters.add_downloaded,
             start_soon=start_soon,
             preparations=self._preparations,
+            python_api=cast("ApiClient", api),
             fetcher=Fetcher(cast("ApiClient", api), self._input_cache, lambda: self.p2p.peer, start_soon),
         )
 

@@ -431,10 +431,9 @@ def test_calls_need_the_same_version_of_python(caller, lab):
     for wheel in prefix.glob("wheels/*.whl"):
         lab.index.add_wheel(wheel)
     path = f"{prefix}/bin:/usr/bin:/bin"
-    assert "uv python install 3.14" in caller.run_swarm("state.py", PATH=path).stderr
+    assert "The workers have Python 3." in caller.run_swarm("state.py", PATH=path).stderr
 
-    mirror = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": caller.directory.as_uri()}
-    worker = lab.start_worker("hopeful", "--accept-code", **mirror)
+    worker = lab.start_worker("hopeful", "--accept-code", "--max-disk", "10MB", UV_PYTHON_DOWNLOADS="automatic")
     until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
     messages, functions = caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))", PATH=path)
     assert ("no worker can get Python 3.14" in messages, functions) == (True, set()), messages

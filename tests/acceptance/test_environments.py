@@ -260,9 +260,10 @@ def test_workers_that_meet_requires_python_come_first_while_there_are_any(lab, t
     other.process.stop()
 
 
-def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering_that(lab, tmp_path):
-    variables = {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_INSTALL_MIRROR": tmp_path.as_uri()}
-    worker = lab.start_worker("offline", "--accept-code-from", "carol", "--label", "offline", **variables)
+@pytest.mark.other_python
+def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering_that(lab):
+    options = ("--accept-code-from", "carol", "--label", "offline", "--max-disk", "10MB")
+    worker = lab.start_worker("offline", *options, UV_PYTHON_DOWNLOADS="automatic")
     client = lab.connect("carol")
     labels = ["offline", "python:3.14"]
     future = run_bundle(client, labels=["offline"], python="3.14")

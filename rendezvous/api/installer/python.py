@@ -1,4 +1,4 @@
-"""The Python of installed workers, which the root downloads from conda-forge and repacks as one tar archive.
+"""The builds of Python for workers. The root downloads each from conda-forge, and repacks it as one tar archive.
 
 A new machine cannot be expected to unpack conda's formats, which need zstd or bzip2.
 """
@@ -17,14 +17,13 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-import msgspec
+from swarm.installer.python import WORKER_PYTHON, Build, read_lock
 
 if sys.version_info >= (3, 14):
     from compression import zstd
 else:
     from backports import zstd
 
-LOCK_FILE: Final = Path(__file__).with_name("python.json")
 CHANNEL: Final = "https://conda.anaconda.org/conda-forge"
 #: Files for compilers, debuggers, readers, and programs that embed Python.
 #: After a change, run ``scripts/lock.py --python``.
@@ -33,22 +32,14 @@ _UNUSED: Final = re.compile(
 )
 
 
-class Build(msgspec.Struct, frozen=True):
-    """One platform's Python.
-
-    Attributes:
-        sha256: The digest of the archive before compression, which therefore does not depend on the root's zlib.
-        packages: The digest of each package, by its path in the channel.
-    """
-
-    sha256: str
-    packages: dict[str, str]
-
-
-@functools.cache
 def read_builds() -> dict[str, Build]:
-    """Return the locked builds, by conda's names for their platforms."""
-    return msgspec.json.decode(LOCK_FILE.read_bytes(), type=dict[str, Build])
+    """Return the builds on which installed workers run, by conda's names for their platforms."""
+    return read_lock()[WORKER_PYTHON]
+
+
+def find_build(sha256: str) -> Build | None:
+    builds = (build for platforms in read_lock().values() for build in platforms.values())
+    return next((build for build in builds if build.sha256 == sha256), None)
 
 
 def ensure_archive(build: Build) -> Path:

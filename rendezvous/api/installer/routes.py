@@ -10,7 +10,7 @@ import structlog
 from aiohttp import web
 
 from rendezvous.api.http.request import Call
-from rendezvous.api.installer.python import ensure_archive, read_builds
+from rendezvous.api.installer.python import ensure_archive, find_build
 from rendezvous.api.installer.scripts import load_script
 from rendezvous.api.resources import ApiServer
 from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data
@@ -49,15 +49,15 @@ async def _send_script(server: ApiServer, kind: Shell) -> web.Response:
 
 
 async def download_python(server: ApiServer, call: Call) -> web.StreamResponse | Refusal:
-    """Download the Python that an installer's script names.
+    """Download a build of Python, for an installer's script or for a worker that runs sent code.
 
     The root gets each build from conda-forge when it is first requested, and keeps it in its cache.
     """
     from swarm.dropin.hosts.shell import HostError  # slow to import
 
-    build = next((build for build in read_builds().values() if build.sha256 == call.path("digest")), None)
+    build = find_build(call.path("digest"))
     if build is None:
-        return Refusal(RefusalCode.NOT_FOUND, "this root's installer uses another Python; see /join")
+        return Refusal(RefusalCode.NOT_FOUND, "this root has other builds of Python; see /join to upgrade")
     try:
         path = await asyncio.get_running_loop().run_in_executor(_DOWNLOADER, ensure_archive, build)
     except (HostError, OSError) as exc:

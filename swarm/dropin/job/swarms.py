@@ -21,7 +21,7 @@ from swarm.code.conda import find_program_environment
 from swarm.code.packing import Project, collect_project
 from swarm.content.calls import CODE_KIND, ISOLATED_LABEL, LocalCall, SentCode
 from swarm.content.dropin_format import RUNNER
-from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
+from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.layout import LAYOUT_LABEL
 from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
@@ -150,6 +150,8 @@ class OtherMachines(SharedSwarm):
         self._modules: Final[set[str]] = set()
         #: The programs that have been looked up for the bundle.
         self._programs: set[str] = set()
+        #: The instances of the workers that could last run the calls.
+        self._suitable: set[str] = set()
         self._code: tuple[Project, Bundle] | None = None
         self._relay: OutputRelay | None = None
         self._succession = Succession()
@@ -261,16 +263,26 @@ class OtherMachines(SharedSwarm):
             )
         support = self._count(run, (*labels, _PYTHON_LABEL), trusted=is_trusted)
         if not support.workers:
-            raise UnsuitableWorkers(
-                f"no worker that accepts your code has Python {OWN_PYTHON}",
-                hint=f"a worker's owner can run 'uv python install {OWN_PYTHON}', and restart it\n"
-                "or run this program with a version of Python that the workers have",
-            )
+            raise self.build_python_error(run)
         if self.layout.shared and not (support := self._count_suitable(run)).workers:
             raise UnsuitableWorkers(
                 "--read and --files need a worker with a sandbox, but all have --sandbox off", hint=LOCAL_HINT
             )
         return support
+
+    def _advise_on_python(self, run: Run) -> str:
+        """Return the remedy for workers that lack this version of Python."""
+        count = functools.partial(run.client.kind_support, CODE_KIND, trusted=self.job_options.trusted_only)
+        labels = self.job_options.labels
+        versions = [one for one in PYTHONS if count(labels=(*labels, PYTHON_LABEL_PREFIX + one)).workers]
+        if not versions:
+            return f"A worker's owner can install Python {OWN_PYTHON}, and restart the worker."
+        choice = "that version" if len(versions) == 1 else "one of those"
+        return f"The workers have Python {', '.join(versions)}. Run your program with {choice}."
+
+    def build_python_error(self, run: Run) -> UnsuitableWorkers:
+        message = f"no worker that accepts your code can get Python {OWN_PYTHON}"
+        return UnsuitableWorkers(message, hint=self._advise_on_python(run))
 
     def note_demand(self, tasks: int) -> None:
         """Report the number of tasks that workers could be running. A permanent swarm has no use for it."""
@@ -282,14 +294,20 @@ class OtherMachines(SharedSwarm):
         if support.workers:
             self.lacks_python = False
             self._record_workers(support, count)
-        elif self.gaps is not None:
-            wider = [label for label in labels if label != _PYTHON_LABEL]
-            others = count(labels=wider)
+            return
+        wider = [label for label in labels if label != _PYTHON_LABEL]
+        others = count(labels=wider)
+        if self.gaps is None:
+            # The calls would fail, so a worker that is only offline, or has just returned, must not count.
+            are_online = bool(self._suitable) and self._suitable <= {*others.instances}
+            self.lacks_python = are_online and not count(labels=labels).workers
+        else:
             # A worker that drops the label between two counts seems not to be isolated, so count those again.
             isolated = others if self.are_isolated else count(labels=[*wider, ISOLATED_LABEL])
             self.lacks_python = 0 < others.workers == isolated.workers
 
     def _record_workers(self, support: KindSupport, count: Callable[..., KindSupport]) -> None:
+        self._suitable = {*support.instances}
         labels = (*self.job_options.labels, *self._labels, ISOLATED_LABEL)
         self._record_isolation(support, count(labels=labels, trusted=self.job_options.trusted_only))
         self.size = self.max_running or max(1, sum(min(cores, self._limit or cores) for cores in support.cores))

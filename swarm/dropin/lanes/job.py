@@ -74,6 +74,8 @@ class JobLane(Lane):
     def __init__(self, swarm: OtherMachines | ThisMachine, dispatcher: Dispatcher, pool: PoolSettings) -> None:
         #: A withheld variable that each function has looked for. None of the function's later results counts.
         self._missed: Final[dict[str, str]] = {}
+        #: The error for calls that cannot move, once the workers have failed to get this version of Python.
+        self._python_error: Exception | None = None
         #: The least time that a task has taken beside its calls, and the time of the first result.
         self._round_trip_s = math.inf
         self._warm_at = math.inf
@@ -109,13 +111,16 @@ class JobLane(Lane):
         return self._dispatcher.connected.result().run
 
     def accepts(self, call: Call) -> bool:
-        return self._router.admits(call) and not (self._swarm.lacks_python or self._swarm.is_full)
+        must_move = self._swarm.lacks_python and self._swarm.gaps is not None
+        return self._router.admits(call) and not (must_move or self._swarm.is_full)
 
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._swarm.gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
         if error := self._router.errors.get(f"{group.name}()"):
             raise error.with_traceback(None)
+        if self._python_error is not None and self._swarm.lacks_python:
+            raise self._python_error.with_traceback(None)
         with self._lock:
             attempts = _Attempts(group, finish)
             self._send(attempts)
@@ -278,10 +283,20 @@ class JobLane(Lane):
                 self._dispatcher.cancel(task)
 
     def _return_groups(self) -> None:
-        NOTICES.add(reasons.MISSING_PYTHON.about(OWN_PYTHON).explain("The pool"))
+        """Move the calls for which no worker has this Python to the own lane, or fail them if they cannot move."""
+        assert isinstance(self._swarm, OtherMachines)  # noqa: S101 -- the local swarm has this Python
+        if not self._running:
+            return
+        error = self._swarm.build_python_error(self.get_run())
+        may_move = self._swarm.gaps is not None
+        if may_move:
+            obstacle = reasons.MISSING_PYTHON.about(OWN_PYTHON)._replace(remedy=str(error.hint))
+            NOTICES.add(obstacle.explain("The pool"))
+        else:
+            self._python_error = error
         for group in list(self._running):
             if attempts := self._withdraw(group):
-                attempts.finish(Outcome(staying=range(len(group.calls))))
+                attempts.finish(Outcome(staying=range(len(group.calls))) if may_move else error)
 
     def _split_overdue(self) -> None:
         """Repeat the calls that a slow one holds back. Their workers are isolated, so they have had no effect."""

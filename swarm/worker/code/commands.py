@@ -109,6 +109,10 @@ class Commands:
 
     async def _receive(self, timeout: trio.CancelScope, size_bytes: int) -> None:
         timeout.deadline += size_bytes / MIN_BYTES_PER_S
+        await self.count_download(size_bytes)
+
+    async def count_download(self, size_bytes: int) -> None:
+        """Charge a chunk to the owner's limits, and wait until more may be read."""
         self.on_received(size_bytes)
         get_activity().presence.downloaded_bytes += size_bytes
         get_progress().add_received(size_bytes)

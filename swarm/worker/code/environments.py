@@ -17,7 +17,7 @@ import itertools
 import re
 import uuid
 from collections import defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -48,10 +48,12 @@ from swarm.process.retention import delete_tree
 from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.code.commands import CommandKilled, Commands, build_error
 from swarm.worker.code.installed import Unpacked
+from swarm.worker.code.python_downloads import PythonDownloads, PythonUnavailable
 from swarm.worker.code.pythons import (
     BASE_PYTHON,
     IMPORT_RUNTIME,
     Python,
+    build_description_command,
     build_search_command,
     copy_pure_modules,
     stamp_runtime,
@@ -138,6 +140,10 @@ def _is_needed(package: Package, lock: Lock, python: str) -> bool:
     return not package.marker or Marker(package.marker).evaluate(values, "lock_file")
 
 
+def _name_python(version: str) -> str:
+    return f"python-{version}"
+
+
 @attrs.frozen
 class Plan:
     """The content of an environment.
@@ -184,6 +190,7 @@ class Environments:
     Args:
         on_missing: Gets each version of Python that turns out to be unavailable.
         start_soon: Starts a task that ends with the worker.
+        downloads: The source of the versions of Python that the machine lacks.
     """
 
     def __init__(
@@ -193,7 +200,10 @@ class Environments:
         on_missing: Callable[[str], None],
         start_soon: Callable[..., None],
         preparations: Preparations | None = None,
+        *,
+        downloads: PythonDownloads | None = None,
     ) -> None:
+        self._downloads: Final = downloads
         self._preparations: Final = preparations or Preparations()
         self._cache: Final = cache
         self._variables: Final = commands.variables
@@ -209,35 +219,54 @@ class Environments:
         self._failures: Final[TTLCache[str, TaskFailed]] = TTLCache(100, FAILURE_TTL_S, trio.current_time)
 
     async def find_python(self, version: str) -> Python | None:
-        """Return an interpreter of a minor version, if uv finds or downloads one.
+        """Return an interpreter of a minor version, if the machine has one or the root serves one.
 
         Raises:
-            TaskFailed: Other work has taken the disk space or the memory. Only then is the search repeated later.
+            TaskFailed: The root is unreachable, or other work has taken the disk or the memory. This is retried later.
         """
         while version in PYTHONS and version not in self._pythons:
-            await self._wait_for_build(f"python-{version}", functools.partial(self._search, version))
+            await self._wait_for_build(_name_python(version), functools.partial(self._search, version))
         return self._pythons.get(version)
 
     async def _search(self, version: str, workspace: Workspace) -> None:
+        try:
+            self._pythons[version] = await self._obtain_python(version, workspace)
+        except PythonUnavailable as exc:
+            todo = f"correct that, or install Python {version}; then restart the worker"
+            log.warning("python_not_found", version=version, reason=self._mask(str(exc)), todo=todo)
+            self._pythons[version] = None
+            # Requesters are told which versions remain, so those must not depend on further downloads.
+            for missing in {version, *self._list_undownloaded()}:
+                self._on_missing(missing)
+            await workspace.clear()
+        else:
+            workspace.pin()
+
+    async def _obtain_python(self, version: str, workspace: Workspace) -> Python:
         command = build_search_command(version)
         try:
-            exit_code, output = await self._run(command, workspace, UV_PYTHON_DOWNLOADS="never")
-            if exit_code:
-                _, output = await self._run(command, workspace, UV_PYTHON_INSTALL_DIR=str(workspace.path))
+            if self._downloads is not None and version in self._downloads.builds:
+                command = build_description_command(str(await self._downloads.ensure(version, workspace)))
+            _, output = await self._run(command, workspace)
         except TaskFailed as exc:
-            may_fit = self._cache.measure_entries([workspace.path.name]) < self._cache.max_bytes
-            if isinstance(exc, CommandKilled) or (exc.reason == INPUT_TOO_LARGE and may_fit):
-                raise
-            output = exc.detail
-            await workspace.clear()
+            is_too_large = self._cache.measure_entries([workspace.path.name]) >= self._cache.max_bytes
+            if exc.reason == INPUT_TOO_LARGE and is_too_large:
+                raise PythonUnavailable(exc.detail) from exc
+            raise
         try:
-            self._pythons[version] = msgspec.json.decode(output.rpartition("\n")[2], type=Python)
-            workspace.pin()
+            return msgspec.json.decode(output.rpartition("\n")[2], type=Python)
         except msgspec.DecodeError:
-            todo = f"run 'uv python install {version}', and restart the worker"
-            log.warning("python_not_found", version=version, reason=self._mask(output), todo=todo)
-            self._on_missing(version)
-            self._pythons[version] = None
+            raise PythonUnavailable(output) from None
+
+    def _list_undownloaded(self) -> Iterator[str]:
+        """Yield the versions that are neither on this machine nor on their way."""
+        if self._downloads is None:
+            return
+        for version in self._downloads.builds:
+            name = _name_python(version)
+            prefix = self._downloads.locate(version, self._cache.locate_workspace(name))
+            if name not in self._builds and not prefix.exists():
+                yield version
 
     @contextlib.asynccontextmanager
     async def open(self, plan: Plan) -> AsyncIterator[Environment]:

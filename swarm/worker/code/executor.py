@@ -32,6 +32,7 @@ from swarm.functions.guest import CODE_DIRECTORY
 from swarm.functions.process import ChildDied, ChildProcess
 from swarm.functions.renewal import KEEPER_VARIABLES
 from swarm.functions.source import UNKNOWN_VERSION
+from swarm.installer.python import Build
 from swarm.model import Cid, JobId, Reason
 from swarm.process.retention import delete_tree
 from swarm.wire import TaskBody
@@ -42,7 +43,8 @@ from swarm.worker.code.fetching import Fetcher
 from swarm.worker.code.in_place import InPlaceProcess, forbid_repetition, read_inherited, read_program
 from swarm.worker.code.installed import InstalledPackages, Unpacked
 from swarm.worker.code.process import GuestProcess, SandboxedProcess, create_directory, create_layers, link_layers
-from swarm.worker.code.pythons import BASE_PYTHON, Python, list_versions
+from swarm.worker.code.python_downloads import PythonApi, PythonDownloads, list_downloadable
+from swarm.worker.code.pythons import BASE_PYTHON, Python, list_installed_versions
 from swarm.worker.code.relay import OutputApi, Relay, RelayCapture
 from swarm.worker.code.sandbox import GPU, NETWORK, Sandbox
 from swarm.worker.inputs.cache import InputCache
@@ -84,7 +86,7 @@ class CodeExecutor(FunctionExecutor):
         super().__init__(UNKNOWN_VERSION, children)
         self._program: Final = None if agent is None else read_program(agent)
         self._inherited: Final = read_inherited(agent)
-        versions = list_versions(variables) if agent is None else [OWN_PYTHON]
+        versions, self._builds = _list_pythons(variables) if agent is None else ([OWN_PYTHON], {})
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
         if self._program is not None:
             labels += (IN_PLACE_LABEL,)
@@ -121,6 +123,7 @@ class CodeExecutor(FunctionExecutor):
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
         preparations: Preparations,
+        python_api: PythonApi,
         fetcher: Fetcher | None = None,
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
@@ -134,7 +137,12 @@ class CodeExecutor(FunctionExecutor):
         self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox), cache)
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
-            cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations
+            cache,
+            commands,
+            lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version),
+            start_soon,
+            preparations,
+            downloads=PythonDownloads(self._builds, python_api, commands),
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
@@ -324,6 +332,13 @@ class CodeExecutor(FunctionExecutor):
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
         if call.entry not in child.versions:
             await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
+
+
+def _list_pythons(variables: Mapping[str, str]) -> tuple[list[str], dict[str, Build]]:
+    """Return the versions that this worker offers, and the builds of those that it would have to download."""
+    installed = list_installed_versions(variables)
+    builds = {version: build for version, build in list_downloadable(variables).items() if version not in installed}
+    return sorted([*installed, *builds]), builds
 
 
 def _attach_tail(api: OutputApi, task: TaskBody, child: ChildProcess) -> None:

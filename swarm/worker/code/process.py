@@ -54,6 +54,7 @@ from swarm.worker.code.sandbox import (
     Layers,
     Sandbox,
     list_loader_variables,
+    list_python_variables,
 )
 
 #: The limit on a sandbox's processes and threads.
@@ -113,7 +114,7 @@ class GuestProcess(ChildProcess):
             (scratch / name).mkdir(parents=True)
         path = None if environment.runtime is None else (str(environment.runtime),)
         python = environment.path / "bin" / "python"
-        return self._own_directory, Interpreter((str(python),), path), _list_variables(python, scratch)
+        return self._own_directory, Interpreter((str(python),), path), _list_variables(environment, python, scratch)
 
     async def start(self) -> None:
         """Wait until the child is ready for its code, or raise ``ChildDied``."""
@@ -225,7 +226,7 @@ class SandboxedProcess(GuestProcess):
             command.append(str(python))
         else:
             command += _build_python_command(environment.installed.installation, python)
-        return FILES, Interpreter(command, (str(RUNTIME),)), _list_variables(python, SCRATCH[0])
+        return FILES, Interpreter(command, (str(RUNTIME),)), _list_variables(environment, python, SCRATCH[0])
 
     @property
     def crash_reason(self) -> Reason:
@@ -339,9 +340,10 @@ class SandboxedProcess(GuestProcess):
             self._exit_code = SIGNAL_BASE - self._exit_code
 
 
-def _list_variables(python: PurePath, scratch: PurePath) -> dict[str, str]:
+def _list_variables(environment: Environment, python: PurePath, scratch: PurePath) -> dict[str, str]:
     return {
         **list_loader_variables(),
+        **list_python_variables(environment.python),
         **TELEMETRY_VARIABLES,
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
         "PATH": ":".join((str(python.parent), *SYSTEM_PATH)),

@@ -42,7 +42,7 @@ class Python(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Listed(msgspec.Struct, frozen=True):
-    """An interpreter that uv has found, or may download."""
+    """An interpreter that uv has found."""
 
     implementation: str
     variant: str
@@ -57,9 +57,8 @@ BASE_PYTHON: Final = Python(
 )
 
 
-def list_versions(variables: Mapping[str, str]) -> list[str]:
-    """Return the minor versions that are installed, or that the owner's settings let uv download."""
-    command = [_find_uv(), "python", "list", "--output-format=json", "--no-cache"]
+def list_installed_versions(variables: Mapping[str, str]) -> list[str]:
+    command = [_find_uv(), "python", "list", "--only-installed", "--output-format=json", "--no-cache"]
     try:
         done = subprocess.run(command, env=variables, cwd="/", capture_output=True, timeout=_LIST_TIMEOUT_S, check=True)
         listed = msgspec.json.decode(done.stdout, type=list[_Listed])
@@ -70,9 +69,14 @@ def list_versions(variables: Mapping[str, str]) -> list[str]:
 
 
 def build_search_command(version: str) -> list[str]:
-    """Return a command that finds or downloads an interpreter, and ends its output with a ``Python`` in JSON."""
+    """Return a command that finds an installed interpreter, and ends its output with a ``Python`` in JSON."""
     options = ("--no-project", "--isolated", "--no-cache", "--quiet", "--color=never", f"--python=cpython@{version}")
-    return [_find_uv(), "run", *options, "python", "-I", "-c", _DESCRIBE]
+    return [_find_uv(), "run", "--no-python-downloads", *options, *build_description_command("python")]
+
+
+def build_description_command(executable: str) -> list[str]:
+    """Return a command that prints an interpreter as a ``Python`` in JSON."""
+    return [executable, "-I", "-c", _DESCRIBE]
 
 
 def list_runtime() -> list[Path]:

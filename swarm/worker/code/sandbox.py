@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -18,6 +17,7 @@ from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_r
 from swarm.errors import ConfigurationError
 from swarm.process import apparmor
 from swarm.process.platform import list_gpu_devices
+from swarm.worker.code.bubblewrap import find_bubblewrap
 from swarm.worker.code.pythons import BASE_PYTHON, Python, list_runtime
 
 #: The values of ``--grant`` that are not directories.
@@ -119,7 +119,7 @@ class Sandbox:
         """Raise ``ConfigurationError`` unless a child can start in this sandbox."""
         if sys.platform != "linux":
             raise ConfigurationError("the sandbox for sent code works only on Linux", hint=_WAIVER_HINT)
-        if shutil.which("bwrap") is None:
+        if find_bubblewrap() is None:
             hint = f"{apparmor.REMEDY if apparmor.is_restrictive() else _INSTALL_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
         done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.functions.child")
@@ -194,7 +194,7 @@ class Sandbox:
         return ["--size", str(self.scratch_bytes), "--tmpfs", str(directory)]
 
     def _mount_root(self, layers: Layers | None) -> list[str]:
-        bwrap = str(shutil.which("bwrap"))
+        bwrap = str(find_bubblewrap())
         if layers is None:
             return [bwrap, *self._mount_scratch(SCRATCH[0])]
         if layers.is_on_disk:
@@ -241,6 +241,17 @@ class Sandbox:
             yield from _CA_BUNDLES
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
+
+
+def list_python_variables(python: Python) -> dict[str, str]:
+    """Return the paths of CAs and time zones for a Python from the root, which would look where it was built."""
+    own_bundle = os.path.join(python.prefix, "ssl/cacert.pem")
+    if not os.path.exists(own_bundle) or os.path.exists(os.path.join(python.prefix, "conda-meta")):
+        return {}
+    return {
+        "SSL_CERT_FILE": next(filter(os.path.exists, _CA_BUNDLES), own_bundle),
+        "PYTHONTZPATH": os.path.join(python.prefix, "share/zoneinfo"),
+    }
 
 
 def list_loader_variables() -> dict[str, str]:
