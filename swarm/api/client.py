@@ -256,6 +256,9 @@ class ApiClient(ApiMember):
             self._last_error, self._http_poll_failed = exc.reason, True
             raise
         except ApiError as exc:
+            if self._tolerate_refusal(exc):
+                self._last_error, self._http_poll_failed = str(exc), True
+                raise ApiUnreachable(self.url, str(exc)) from exc
             if exc.code in FATAL_REFUSALS:
                 raise
             error = ErrorBody(exc.code, str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
@@ -446,6 +449,7 @@ class ApiClient(ApiMember):
         self._session = session
         self._polls_over_http = False
         self._key_is_fresh = True
+        self.refusal = None
         self.sessions += 1
         if self._settings_are_stale:
             self._announced_url = session.url
@@ -476,6 +480,7 @@ class ApiClient(ApiMember):
             self.sessions += 1
         self._polls_over_http = self._key_is_fresh = True
         self._http_poll_failed = False
+        self.refusal = None
         self._opened.set()
         with trio.move_on_after(HTTP_FALLBACK_S):
             while not self._http_poll_failed:
@@ -508,6 +513,7 @@ async def open_api_client(
     rng: random.Random | None = None,
     find: FindRootUrls = find_nowhere,
     on_join: Callable[[ApiClient], None] | None = None,
+    awaits_update: bool = False,
 ) -> AsyncIterator[ApiClient]:
     """Join a swarm and maintain a session with its root.
 
@@ -523,6 +529,7 @@ async def open_api_client(
         rng: The source of retry jitter.
         find: Looks up the swarm's root URLs by its key ID.
         on_join: Called with the client after it has joined, before the first session.
+        awaits_update: See ``ApiMember``.
 
     Raises:
         ApiUnreachable: No root responded.
@@ -548,6 +555,7 @@ async def open_api_client(
             find=find,
             trust=trust,
         )
+        api.awaits_update = awaits_update
         await api.join()
         if on_join is not None:
             on_join(api)

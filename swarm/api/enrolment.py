@@ -70,6 +70,8 @@ EARLY_PERIOD_S: Final = 60.0
 MAX_DELAY_S: Final = 15.0
 #: The cap on a retry delay that the root requests.
 MAX_RETRY_AFTER_S: Final = 300.0
+#: A root logs each refusal of a version, and admits that version again only if it is rolled back.
+REFUSED_RETRY_S: Final = 60.0
 MAX_ENROL_ATTEMPTS: Final = 3
 #: A root caches its settings, and the challenge in them, for about this long.
 NEW_CHALLENGE_WAIT_S: Final = 1.0
@@ -178,6 +180,8 @@ class ApiMember:
         api_key: The worker's API key.
         url: The current root URL. After joining, it is always a trusted one.
         foreign_url: A URL at which another swarm responded, while no root of this swarm does.
+        awaits_update: Whether a newer root that refuses this version is treated like a root that is down.
+        refusal: The reason, while such a root refuses it.
         trust: Provides the TLS context for each new connection to a root.
     """
 
@@ -203,6 +207,8 @@ class ApiMember:
             self.trust.pin(link.key_id)
         self.url = secure_url(link.url)
         self.foreign_url: str | None = None
+        self.awaits_update = False
+        self.refusal: str | None = None
         self._link = attrs.evolve(link, url=self.url)
         self._may_trust_first_key = _may_trust_first_key(link)
         self._identity = identity
@@ -614,6 +620,8 @@ class ApiMember:
         except ApiError as exc:  # an error about the missing origin means that the key was accepted
             if exc.code in _INVALID_KEY_CODES:
                 return await self._handle_rejection(exc)
+            if self._tolerate_refusal(exc):
+                return False
             if exc.retry_after_s is not None or exc.status >= httpx.codes.INTERNAL_SERVER_ERROR:
                 raise ApiUnreachable(self.url, str(exc)) from exc
         return True
@@ -652,10 +660,21 @@ class ApiMember:
         if error.code == RefusalCode.UNAUTHORIZED or was_revoked_before:
             log.warning("key_not_taken", url=self.url, reason=str(error), instead="enrolling again")
             return await self._enrol_again(error)
+        if self._tolerate_refusal(error):
+            return False
         if error.code in FATAL_REFUSALS:
             raise error
         self._schedule_retry(error)
         return False
+
+    def _tolerate_refusal(self, error: ApiError) -> bool:
+        """Return whether an update can remedy an error. If so, record it and set the retry time."""
+        root = str(error.details.get("root"))
+        if not (self.awaits_update and error.code == RefusalCode.VERSION_UNSUPPORTED and is_later(root, __version__)):
+            return False
+        self.refusal = f"the root runs version {root}, and no longer admits {__version__}"
+        self._retry_at = trio.current_time() + REFUSED_RETRY_S
+        return True
 
     async def _enrol_again(self, cause: ApiError) -> bool:
         """Request a new key for the same identity. If a revoked worker is rejected, raise the revocation."""

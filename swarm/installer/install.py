@@ -30,6 +30,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from swarm.installer.selection import PREVIOUS_SELECTION, SELECTION_FILE, read_selection
+
 #: These have no wheels, but need no compiler.
 SOURCE_PACKAGES: Final = ("python-baseconv", "varint")
 _IS_WINDOWS: Final = os.name == "nt"
@@ -82,9 +84,6 @@ APP_CONTROL_ADVICE: Final = (
 )
 _TAIL_LINES: Final = 6
 _RENAME_ATTEMPTS: Final = 10
-_SELECTION: Final = "task-swarm.pth"
-#: A copy of the selection before the last installation.
-_PREVIOUS: Final = "previous-selection"
 
 
 class InstallError(Exception):
@@ -231,12 +230,12 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
     settings = {"home": Path(sys.executable).parent, "include-system-site-packages": "false"}
     settings["version"] = platform.python_version()
     texts = {
-        site_packages / _SELECTION: f"{_activate(packages)}\n",
+        site_packages / SELECTION_FILE: f"{_activate(packages)}\n",
         home / "pyvenv.cfg": "".join(f"{name} = {value}\n" for name, value in settings.items()),
         home / LAUNCHER: launcher,
     }
-    if (site_packages / _SELECTION).exists():
-        texts[home / _PREVIOUS] = (site_packages / _SELECTION).read_text(encoding="utf-8")
+    if (home / LAUNCHER).exists():
+        texts[home / PREVIOUS_SELECTION] = read_selection(home)
     paths = list(texts)
     for path, text in texts.items():
         (temporary / path.name).write_text(text, encoding="utf-8")
@@ -246,14 +245,6 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
         paths.insert(-1, interpreter)
     for path in paths:
         _rename(temporary / path.name, path)
-
-
-def select_previous_version(home: Path) -> bool:
-    """Undo the last upgrade, and return whether there was one."""
-    if not (home / _PREVIOUS).exists():
-        return False
-    _rename(home / _PREVIOUS, Path(sysconfig.get_path("purelib"), _SELECTION))
-    return True
 
 
 def _rename(source: Path, target: Path) -> None:

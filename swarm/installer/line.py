@@ -13,6 +13,8 @@ from swarm.formatting import shell
 
 #: The root signs each script with the swarm's key, so that a worker can suggest a line that it got over plain HTTP.
 SIGNATURE_HEADER: Final = "Swarm-Signature"
+#: The start of a script's first line. Its version follows, so the signature covers that too.
+VERSION_COMMENT: Final = "# Version: "
 _SIGNATURE_CONTEXT: Final = b"task-swarm installer\0"
 _MISMATCH: Final = "the installer has changed, so nothing was run. Ask for a new line."
 #: PowerShell also ends a string at a typographic quote.

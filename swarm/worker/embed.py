@@ -44,6 +44,8 @@ class Worker:
     def __init__(self, link: str, *, settings: WorkerSettings | None = None, **executors: Function | Executor) -> None:
         self._link = link
         self._settings = settings or WorkerSettings()
+        if self._settings.auto_update:
+            raise ConfigurationError("an embedded worker cannot update itself", hint="remove auto_update")
         self._executors = {kind: _build_executor(kind, handler) for kind, handler in executors.items()}
 
     def run(self, *, say: Callable[[str], None] = print) -> None:

@@ -114,6 +114,7 @@ async def log_idle(
     *,
     clock: Callable[[], float],
     foreign_url: Callable[[], str | None] = lambda: None,
+    refusal: Callable[[], str | None] = lambda: None,
 ) -> None:
     """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
@@ -123,6 +124,8 @@ async def log_idle(
         is_connected = connected()
         if not is_connected and (url := foreign_url()):
             log.info("idle", reason=f"another swarm now runs at {url}", todo="ask its operator for a new join link")
+        elif reason := refusal():
+            log.info("idle", reason=reason)
         else:
             todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}
             log.info("idle", reason=why_idle(machine, connected=is_connected, now=clock()), **todo)

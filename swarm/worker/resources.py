@@ -26,6 +26,7 @@ from swarm.worker.code.relay import OutputApi
 from swarm.worker.cookies import GetSession, SaveCookies
 from swarm.worker.inputs.root import InputApi
 from swarm.worker.leasing.poll import PollClient
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.network_check import NetworkCheck, probe_host
 from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
 from swarm.worker.outbox.journal import Journal
@@ -73,6 +74,8 @@ class Resources:
         browser: renders pages, if the owner has turned that on.
         send_statement: reports earlier work to a restored root.
         foreign_url: returns a root URL at which another swarm now responds.
+        get_refusal: returns why the root refuses this version, while the worker waits for an update.
+        watch: runs alongside the worker, and begins before its first poll.
         fetch_earnings: asks the root for the worker's rewards.
         update_credit: gives the root the name of ``--credit``, and asks for the worker's totals.
         is_paused: returns whether the owner has paused the worker.
@@ -100,6 +103,8 @@ class Resources:
     browser: SharedBrowser | None = None
     send_statement: SendStatement | None = None
     foreign_url: Callable[[], str | None] = lambda: None
+    get_refusal: Callable[[], str | None] = lambda: None
+    watch: Callable[[StateMachine], Awaitable[None]] | None = None
     fetch_earnings: Callable[[], Awaitable[EarningsView]] | None = None
     update_credit: Callable[[str | None], Awaitable[CreditView]] | None = None
     is_paused: Callable[[], bool] | None = None

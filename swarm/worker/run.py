@@ -13,7 +13,7 @@ import signal
 import ssl
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -116,6 +116,7 @@ async def run(
     parser_process: ParserProcess | None = None,
     reporter: StatusReporter | None = None,
     on_joined: Callable[[], None] | None = None,
+    watch: Callable[[ApiClient, StateMachine], Awaitable[None]] | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -130,6 +131,7 @@ async def run(
         parser_process: a parser that the caller has already started.
         reporter: publishes the worker's status.
         on_joined: if given, the worker calls it once it has joined, and returns without taking a task.
+        watch: runs alongside the worker, and begins before its first poll.
 
     Raises:
         ApiUnreachable: no root responded on the first start.
@@ -155,6 +157,7 @@ async def run(
             tls=tls,
             rng=rng,
             find=partial(find_root_urls, settings, identity, root_url=link.url),
+            awaits_update=settings.auto_update and watch is not None and not settings.trial,
         ) as api,
         fetcher_for(settings, identity, api) as fetcher,
         _open_parser(settings, parser_process) as parser,
@@ -187,6 +190,8 @@ async def run(
             save_cookies=api.save_cookies,
             send_statement=api.send_statement,
             foreign_url=lambda: api.foreign_url,
+            get_refusal=lambda: api.refusal,
+            watch=None if watch is None else partial(watch, api),
             fetch_earnings=api.fetch_earnings,
             update_credit=api.update_credit,
             reserve_space=api.reserve_space,
@@ -257,6 +262,8 @@ async def work(
     ):
         pipeline = _Pipeline(settings, means, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk)
         payee.attach(pipeline.dispatch, earnings, stack)
+        if means.watch is not None:
+            await nursery.start(_run_watch, partial(means.watch, machine))
         # The stages start from the end, because the results of the previous run are recovered first.
         uploads = pipeline.upload(payee)
         duty, traffic = pipeline.apply_owner_limits(wall)
@@ -274,6 +281,11 @@ async def work(
     uploads.close()
     if not settings.keep_results and pipeline.storage.total_bytes:
         await pipeline.storage.evict()
+
+
+async def _run_watch(watch: Callable[[], Awaitable[None]], task_status: Any) -> None:
+    task_status.started()  # this does not yield, so the watch takes its first step before the caller continues
+    await watch()
 
 
 def _create_state_machine(settings: WorkerSettings, resources: Resources, *, now: float) -> StateMachine:
@@ -405,8 +417,8 @@ class _Pipeline:
             )
         )
         start_soon(partial(expire_leases, machine, self.apply, leased=self._leased, clock=clock))
-        foreign_url = self._resources.foreign_url
-        start_soon(partial(log_idle, machine, lambda: api.connected, clock=clock, foreign_url=foreign_url))
+        log_reason = partial(log_idle, machine, lambda: api.connected, clock=clock)
+        start_soon(partial(log_reason, foreign_url=self._resources.foreign_url, refusal=self._resources.get_refusal))
 
     def apply(self, effects: Iterable[Effect]) -> None:
         """Carry out the state machine's decisions, and start slots as they are needed."""

@@ -39,6 +39,10 @@ DEFAULT_DATA: Final = Path(locate_default_data_home(), "task-swarm", "worker")  
 PAUSE_FILE: Final = "paused"
 #: With this file as well, it releases the tasks that it holds.
 RELEASE_FILE: Final = "paused-now"
+UPDATE_TRUST: Final = (
+    "Automatic updates are on. Whoever has the swarm's key, normally its operator,\n"
+    "can run new software as your user, outside any sandbox."
+)
 MAX_SLOTS: Final = 256
 #: At a lower rate, a large page would outlast its lease.
 MIN_BYTES_PER_S: Final = 10_000
@@ -341,6 +345,20 @@ class WorkerSettings:
         parse=count(1, MAX_SLOTS),
         unit="all",
     )
+    auto_update: bool = setting(
+        "install the root's later versions, if the one-line installer has installed this worker; "
+        "this trusts whoever has the swarm's key with your account",
+        default=False,
+        parse=switch,
+    )
+    update_delay_s: float = setting(
+        "longest random wait before an automatic update, so that workers do not all download at once",
+        option="update-delay",
+        default=300.0,
+        parse=duration_s,
+        unit="seconds",
+    )
+    trial: bool = setting("exit once the root has responded, without a task", default=False, parse=switch, hidden=True)
     agent: Path | None = setting(
         "directory of the agent that swarm python --on has started",
         default=None,

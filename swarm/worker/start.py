@@ -6,8 +6,9 @@ import os
 import re
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -15,6 +16,7 @@ import attrs
 import structlog
 import trio
 
+from swarm.api.client import ApiClient
 from swarm.api.credentials import read_membership
 from swarm.errors import ConfigurationError, DirectoryLocked, MalformedInput
 from swarm.eth.abi import is_address
@@ -33,6 +35,7 @@ from swarm.web.agent import trusted_cas, user_agent
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.last_run import record_options
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
@@ -50,6 +53,9 @@ CA_BUNDLE_FILE: Final = "trusted.pem"
 #: The time in which a host that has just locked a directory records its name there.
 RECORD_WAIT_S: Final = 1.0
 
+#: A function that returns when the worker should stop. It begins before the first poll, and gets the data directory.
+Watch = Callable[[ApiClient, StateMachine, Path], Awaitable[None]]
+
 
 def start(
     settings: WorkerSettings,
@@ -62,12 +68,16 @@ def start(
     options: Mapping[str, str] | None = None,
     on_joined: Callable[[], None] | None = None,
     is_default_data: bool = False,
-) -> None:
-    """Run a worker in this process until it has drained after SIGINT, SIGTERM or SIGHUP.
+    watch: Watch | None = None,
+) -> bool:
+    """Run a worker in this process until it has drained after SIGINT, SIGTERM or SIGHUP, or after ``watch``.
 
     ``show_status`` is called once per second. If it is given, the startup summary is not passed to ``say``.
     ``record_options`` describes ``options``, and ``run`` describes ``on_joined``. With ``is_default_data``, this
     host gets a directory of its own if another has ``settings.data``.
+
+    Returns:
+        Whether it has stopped without a signal.
 
     Raises:
         SwarmError: the worker failed.
@@ -80,6 +90,7 @@ def start(
         log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
         settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
+    signalled = trio.Event()
 
     def run_locked(reporter: StatusReporter) -> None:
         nonlocal settings, parser_process
@@ -98,6 +109,8 @@ def start(
                     executors=executors,
                     parser_process=parser_process,
                     on_joined=on_joined,
+                    watch=watch,
+                    signalled=signalled,
                 )
             )
         finally:
@@ -111,6 +124,7 @@ def start(
             record_options(directory, options)
         reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))
         retry_while_disk_is_full(lambda: run_locked(reporter), directory)
+    return not signalled.is_set()
 
 
 def _lock(directory: Path, stack: ExitStack, *, is_default: bool) -> Path:
@@ -206,6 +220,8 @@ async def _run(
     executors: Mapping[str, Executor] | None,
     parser_process: ParserProcess | None,
     on_joined: Callable[[], None] | None,
+    watch: Watch | None,
+    signalled: trio.Event,
 ) -> None:
     stop, stops = trio.open_memory_channel[signal.Signals | None](MAX_STOPS)
     working = trio.Event()
@@ -214,15 +230,21 @@ async def _run(
         working.set()
         notify_ready()
 
+    async def stop_after(watch: Watch, api: ApiClient, machine: StateMachine) -> None:
+        await watch(api, machine, identity.directory)
+        if not signalled.is_set():  # a second request would release the tasks
+            stop.send_nowait(None)
+
     numbers = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(HANGUP_SIGNAL) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
         numbers.append(HANGUP_SIGNAL)
     with trio.open_signal_receiver(*numbers) as signals:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
+                nursery.start_soon(_forward_signals, signals, stop, working, signalled, nursery.cancel_scope)
                 nursery.start_soon(reporter.run)
-                nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
+                if watch is None:
+                    nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
                 await run(
                     settings,
                     link,
@@ -234,6 +256,7 @@ async def _run(
                     parser_process=parser_process,
                     reporter=reporter,
                     on_joined=on_joined,
+                    watch=None if watch is None else partial(stop_after, watch),
                 )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
@@ -247,9 +270,11 @@ async def _forward_signals(
     signals: AsyncIterator[int],
     stop: trio.MemorySendChannel[signal.Signals | None],
     working: trio.Event,
+    signalled: trio.Event,
     starting: trio.CancelScope,
 ) -> None:
     async for number in signals:
+        signalled.set()
         if not working.is_set():
             starting.cancel()  # there are no leases to drain yet
         try:

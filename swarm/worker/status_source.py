@@ -164,6 +164,8 @@ class StatusSource:
         if not self._resources.api.connected:
             if url := self._resources.foreign_url():
                 return "offline", f"another swarm now runs at {url}", "ask its operator for a new join link"
+            if reason := self._resources.get_refusal():
+                return "offline", reason, "the worker waits for an automatic update"
             if not self._summary:
                 return "connecting", None, None
             return "offline", "the root is not responding", "the worker keeps trying; to diagnose, run: swarm doctor"

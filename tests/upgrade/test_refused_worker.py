@@ -130,6 +130,7 @@ def test_refused_worker_names_its_upgrade_line_and_its_unredeemed_voucher(scene,
     assert "It holds an unredeemed voucher for 0.001 eth." in advice
     assert f"run: swarm-worker redeem --data {alice.data}\n" in advice
     assert "To upgrade, run: sh -c " in advice
+    assert advice.endswith(f"' --data {alice.data}\n")
 
     paid.ask("hardhat_setBalance", alice.address, hex(ETHER))
     money(alice, "redeem", "--yes", "--max-gas-cost", "0.01eth")

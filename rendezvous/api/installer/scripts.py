@@ -12,8 +12,16 @@ from typing import Final
 
 from rendezvous.api.installer.python import read_builds
 from rendezvous.api.wheel import Wheel, load_wheel
+from swarm import __version__
 from swarm.installer.install import APP_CONTROL_ADVICE
-from swarm.installer.line import POWERSHELL_CURL_SETTINGS, SH_DOWNLOAD, Shell, format_line, quote_for_powershell
+from swarm.installer.line import (
+    POWERSHELL_CURL_SETTINGS,
+    SH_DOWNLOAD,
+    VERSION_COMMENT,
+    Shell,
+    format_line,
+    quote_for_powershell,
+)
 from swarm.process import apparmor
 from swarm.protocol.signing import parse_join_link
 
@@ -34,7 +42,7 @@ def load_script(kind: Shell) -> bytes:
 
 def render_script(kind: Shell, wheel: Wheel, python_digests: Mapping[str, str]) -> bytes:
     values = {"wheel": wheel.name, "wheel-sha256": wheel.sha256, **python_digests, **_SHARED}
-    template = Path(__file__).with_name(f"install.{kind}").read_text()
+    template = f"{VERSION_COMMENT}{__version__}\n" + Path(__file__).with_name(f"install.{kind}").read_text()
     # A shell drops the final newline of what it downloads, and PowerShell decodes it with the console's encoding.
     return re.sub(r"\{\{([\w-]+)\}\}", lambda match: values[match[1]], template).rstrip().encode("ascii")
 

@@ -71,6 +71,7 @@ SENTENCES: Final[Sentences] = {
     "root_restored_elsewhere": "The root was restored from a backup at {url}",
     "root_trusted_on_first_use": "The link has no key ID, so the root at {url} is trusted without verification.",
     "shared_files_too_large": "Declined a program's calls: {reason}",
+    "update_failed": "Version {version} was not updated: {reason}",
     "upload_waits": "Results cannot be uploaded yet: {reason}",
     "voucher_redeemed": "Redeemed a voucher in the transaction {transaction}",
     "websocket_does_not_pass": "WebSocket connections to {url} fail, so the worker polls over HTTP: {reason}",

@@ -6,7 +6,6 @@ import contextlib
 import importlib.util
 import os
 import shlex
-import shutil
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,10 +15,12 @@ import click
 
 from swarm import __version__
 from swarm.cli.worker import program
+from swarm.cli.worker.installation import UNDO_FILE, remove_old_versions
 from swarm.cli.worker.options import load_settings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError
 from swarm.formatting import shell
 from swarm.installer.line import quote_for_powershell
+from swarm.installer.selection import PREVIOUS_SELECTION, restore_selection
 from swarm.process.command_line import print_error
 from swarm.process.fast_import import configure_process
 from swarm.process.init import fork_if_init
@@ -31,12 +32,6 @@ if TYPE_CHECKING:
 _AFTER_INSTALL: Final = "after-install"
 _SERVICE_OPTION: Final = "--service"
 _SERVICE_COMMAND: Final = "install-service"
-
-
-def find_installation() -> Path | None:
-    """Return the installer's directory, or None if this program was installed in another way."""
-    home = Path(sys.prefix)
-    return home if Path(sys.base_prefix).parent == home else None
 
 
 def list_other_processes(home: Path) -> list[int]:
@@ -65,6 +60,7 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     if parsed is None:
         return given
     link, options = parsed
+    (home / UNDO_FILE).unlink(missing_ok=True)  # the owner's installation replaces an update that was killed
     directory = load_settings(options).data.expanduser().resolve()
     keeps_options = not _has_options(options) and _is_member(directory, link)
     supervisor = find_supervisor(directory)
@@ -75,7 +71,7 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     if not has_service:
         _check_stopped(directory)
     if not has_service and not list_other_processes(home):
-        _remove_old_versions(home)
+        remove_old_versions(home)
     if keeps_options and (kept := _read_last_options(directory)):
         click.echo(f"Keeping the options of the last run: {shell.join(kept)}")
         given += kept
@@ -142,7 +138,6 @@ def runs_installation(service_file: Path, home: Path) -> bool:
 def _restart_service(supervisor: Supervisor, directory: Path, home: Path) -> None:
     """Restart the service with the new version, or else with the previous one."""
     from swarm.cli.worker.service import start_service
-    from swarm.installer.install import select_previous_version
 
     click.echo("Restarting the service with the same options…")
     supervisor.disable()
@@ -150,23 +145,15 @@ def _restart_service(supervisor: Supervisor, directory: Path, home: Path) -> Non
     try:
         start_service(supervisor, directory)
     except ConfigurationError:
-        if select_previous_version(home):
+        if (home / PREVIOUS_SELECTION).exists():
             click.echo("The new version does not work. Restarting the previous one…")
+            restore_selection(home, (home / PREVIOUS_SELECTION).read_text(encoding="utf-8"))
             supervisor.disable()
             supervisor.enable()
         raise
     if is_unused:
-        _remove_old_versions(home)
+        remove_old_versions(home)
     click.echo(f"The worker is running as a service: {supervisor.path}")
-
-
-def _remove_old_versions(home: Path) -> None:
-    if (home / "tmp").exists():  # another installation is running
-        return
-    used = {Path(sys.base_prefix), *Path(__file__).parents}
-    for path in {*home.glob("python-*"), *home.glob("packages-*")} - used:
-        with contextlib.suppress(OSError):  # a partial directory must not keep its name
-            shutil.rmtree(path.rename(home / f"old-{path.name}"))
 
 
 def _needs_uv(arguments: Sequence[str]) -> bool:

@@ -43,6 +43,21 @@ def list_arguments(setting: Declared, given: Mapping[str, Any], environment: Map
     return [f"--{setting.option}={text}" for text in texts]
 
 
+def repeat_options(
+    given: Mapping[str, Any], environment: Mapping[str, str], *, without: str | None = None
+) -> tuple[list[str], dict[str, str]]:
+    """Return the arguments and the variables that give another process the same settings, except one field."""
+    arguments = []
+    variables = {}
+    for setting in declared(WorkerSettings):
+        own = list_arguments(setting, given, environment)
+        if setting.secret and own:  # other users can list a process's arguments
+            variables[setting.variable] = ",".join(argument.partition("=")[2] for argument in own)
+        elif setting.field != without:
+            arguments += own
+    return arguments, variables
+
+
 def describe_options(
     settings: WorkerSettings, given: Mapping[str, Any], environment: Mapping[str, str]
 ) -> dict[str, str]:

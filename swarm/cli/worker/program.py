@@ -14,6 +14,7 @@ import pkgutil
 import re
 import sys
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -27,6 +28,7 @@ from swarm.process.command_line import Command, HelpSections, run, setting_optio
 from swarm.process.fast_import import KECCAK_BACKEND, configure_process, import_lean
 from swarm.process.init import fork_if_init
 from swarm.process.outlets import guard_output
+from swarm.process.restart import Restart
 from swarm.process.settings import ENVIRONMENT_PREFIX, declared
 from swarm.worker.settings import WorkerSettings
 
@@ -96,6 +98,8 @@ OPTION_SECTIONS: Final[HelpSections] = {
         "region",
         "ca_file",
         "grace_s",
+        "auto_update",
+        "update_delay_s",
     ),
     "Limits": (
         "cores",
@@ -156,6 +160,7 @@ def _with_settings(command: Callable[..., None]) -> Callable[..., None]:
         ("run a second worker on this machine", "swarm-worker LINK --data ~/second-worker"),
         ("connect only to the root, not to peers", "swarm-worker LINK --p2p off"),
         ("keep a worker running, also after a reboot", "swarm-worker install-service LINK --accept-code"),
+        ("follow the root's upgrades", "swarm-worker LINK --auto-update"),
         ("check on a running worker", "swarm-worker status"),
         ("show earnings", "swarm-worker wallet"),
     ],
@@ -224,16 +229,36 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         from swarm.cli.worker.link import last_swarm
 
         settings, link = last_swarm(settings, echo=say)
+    start_worker = partial(
+        start,
+        settings,
+        link,
+        say=say,
+        parser_process=parser,
+        show_status=show_status,
+        options=described,
+        is_default_data=has_default_data(options),
+    )
     with _explain_refusal(settings, say):
-        start(
-            settings,
-            link,
-            say=say,
-            parser_process=parser,
-            show_status=show_status,
-            options=described,
-            is_default_data=has_default_data(options),
-        )
+        _run_worker(start_worker, settings, link, options, say)
+
+
+def _run_worker(
+    start: Callable[..., bool], settings: WorkerSettings, link: str, given: dict[str, Any], say: Callable[[str], None]
+) -> None:
+    from swarm.cli.worker.installation import keep_own_version
+
+    with keep_own_version():
+        if settings.trial:
+            from swarm.cli.worker.update.run import run_trial
+
+            run_trial(partial(start, options=None))  # --trial must not be saved as an option of the last run
+        elif settings.auto_update and click.get_current_context().obj != _LOCAL:
+            from swarm.cli.worker.update.run import run_with_updates
+
+            run_with_updates(start, settings, link, given, say)
+        else:
+            start()
 
 
 @contextlib.contextmanager
@@ -312,7 +337,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
         command = pkgutil.resolve_name(_COMMAND_PATHS[args[0]])
         name = f"swarm-worker {args[0]}"
         args = args[1:]
-    return run(command, args, program=name, explain=_explain)
+    try:
+        return run(command, args, program=name, explain=_explain)
+    except Restart as restart:
+        return restart.run()
 
 
 def run_as_child() -> int:

@@ -16,25 +16,26 @@ from typing import Any, Final
 import click
 
 from swarm.cli.worker.display import describe_worker_event
+from swarm.cli.worker.installation import require_installation
 from swarm.cli.worker.link import last_swarm
-from swarm.cli.worker.options import describe_options, list_arguments, suggest_command
+from swarm.cli.worker.options import describe_options, repeat_options, suggest_command
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
 from swarm.net.plain_http import PLAIN_HTTP_VARIABLE
 from swarm.process.logs import configure, configure_screen
 from swarm.process.screen import open_screen
 from swarm.process.services import POLL_INTERVAL_S, Launchd, Service, Supervisor
-from swarm.process.settings import ENVIRONMENT_PREFIX, declared, load
+from swarm.process.settings import ENVIRONMENT_PREFIX, load
 from swarm.process.supervisors import choose_supervisor
 from swarm.protocol.identity import write_private
 from swarm.worker.directory import describe_host, is_private
-from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
+from swarm.worker.settings import DEFAULT_GRACE_S, UPDATE_TRUST, WorkerSettings
 from swarm.worker.start import start
 from swarm.worker.status import STATUS_FILE, read_status
 
 #: A service does not inherit the shell's environment. These variables change what a worker finds or may use.
 KEPT_VARIABLES: Final = (
-    *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*"),
+    *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*", "PIP_*"),
     *("*_PROXY", "*_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"),
     PLAIN_HTTP_VARIABLE,
     GPU_VARIABLE,
@@ -57,6 +58,8 @@ def install(
 
     Joining first shows any error in the terminal, and uses up the invite, which therefore is not saved anywhere.
     """
+    if settings.auto_update:
+        require_installation()
     directory = settings.data.expanduser().resolve()
     service = build_service(settings, given, os.environ, final_exit_codes)
     supervisor = find_supervisor(directory)
@@ -83,6 +86,8 @@ def install(
         raise
     click.echo(f"The worker is running as a service: {supervisor.path}")
     click.echo(supervisor.describe_start())
+    if settings.auto_update:
+        click.echo(UPDATE_TRUST)
     click.echo(f"  status     {suggest_command('status', given['data'])}")
     click.echo(f"  log        {supervisor.log_command}")
     click.echo(f"  remove     {suggest_command('remove-service', given['data'])}")
@@ -111,18 +116,13 @@ def build_service(
         and not name.startswith(ENVIRONMENT_PREFIX)
         and any(fnmatch.fnmatchcase(name, pattern) for pattern in KEPT_VARIABLES)
     }
-    for setting in declared(WorkerSettings):
-        arguments = list_arguments(setting, given, environment)
-        if setting.secret and arguments:  # other users can list a process's arguments
-            variables[setting.variable] = ",".join(argument.partition("=")[2] for argument in arguments)
-        elif setting.field != "data":
-            command += arguments
+    arguments, secrets = repeat_options(given, environment, without="data")
     grace_s = DEFAULT_GRACE_S if settings.grace_s is None else settings.grace_s
     return Service(
         description="Task swarm: worker",
-        command=tuple(command),
+        command=(*command, *arguments),
         directory=Path.cwd(),
-        environment=variables,
+        environment=variables | secrets,
         stop_timeout_s=math.ceil(grace_s) + EXIT_TIMEOUT_S,
         final_exit_codes=tuple(final_exit_codes),
         host=None if is_private(settings.data.expanduser()) else describe_host().name,

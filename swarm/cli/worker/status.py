@@ -10,7 +10,7 @@ import click
 
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.formatting.durations import age
-from swarm.formatting.terminal import fit
+from swarm.formatting.terminal import escape_line, fit
 from swarm.process.command_line import Command
 
 if TYPE_CHECKING:
@@ -36,6 +36,8 @@ def status(as_json: bool, **options: Any) -> int:
     """
     import msgspec
 
+    from swarm.cli.worker.update.failures import read_failure
+    from swarm.process.log_sentences import add_remedy
     from swarm.protocol.identity import is_locked, read_address
     from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
@@ -52,6 +54,9 @@ def status(as_json: bool, **options: Any) -> int:
     else:
         for line in filter(None, _describe(saved, age_s)):
             click.echo(fit(line, sys.stdout))
+    if failure := read_failure(directory):
+        text = f"warning: The last automatic update failed: {escape_line(failure.reason)}"
+        click.echo(fit(add_remedy(text, failure.todo) if is_running else text, sys.stderr), err=True)
     return 0 if is_running else EXIT_NOT_RUNNING
 
 

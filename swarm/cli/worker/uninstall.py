@@ -13,7 +13,8 @@ from typing import Any, Final
 import click
 
 from swarm.cli.worker import service
-from swarm.cli.worker.installed import find_installation, list_other_processes, runs_installation
+from swarm.cli.worker.installation import find_installation
+from swarm.cli.worker.installed import list_other_processes, runs_installation
 from swarm.cli.worker.money import build_wallet_report
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.errors import ConfigurationError, SwarmError

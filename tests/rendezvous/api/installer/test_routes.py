@@ -15,9 +15,10 @@ from rendezvous.cli import run
 from rendezvous.directory import open_directory
 from swarm import __version__
 from swarm.api.credentials import Membership, save_membership, save_settings
-from swarm.protocol.signing import peer_id_from_seed, sign_settings
+from swarm.errors import SwarmError
+from swarm.protocol.signing import JoinLink, peer_id_from_seed, sign_settings
 from swarm.wire import Settings, decode, encode
-from swarm.worker.upgrade_notice import describe_later_root
+from swarm.worker.upgrade_notice import describe_later_root, fetch_script
 
 pytestmark = pytest.mark.slow
 
@@ -50,7 +51,9 @@ async def test_older_worker_suggests_only_a_line_that_its_swarm_has_signed(tmp_p
         publisher = api.server.publisher
         settings = decode(bytes(publisher.signed().data), Settings)
 
-        async def describe(version: str, seed: bytes = publisher.charter.seed) -> str | None:
+        seed = publisher.charter.seed
+
+        async def describe(version: str) -> str | None:
             swarm = msgspec.structs.replace(settings.swarm, versions={"root": version})
             save_settings(tmp_path, encode(sign_settings(seed, encode(msgspec.structs.replace(settings, swarm=swarm)))))
             save_membership(tmp_path, Membership(key_id=peer_id_from_seed(seed), network_id="n", url=api.url))
@@ -59,6 +62,12 @@ async def test_older_worker_suggests_only_a_line_that_its_swarm_has_signed(tmp_p
         assert [await describe(version) for version in (__version__, "0.0.1", "$(x)")] == [None, None, None]
         notice = await describe("99.0")
         assert notice.startswith(f"The root runs version 99.0, and this worker {__version__}.\n")
-        assert await fetch_digest(api, "/install.sh") in notice
-        assert notice.endswith(f" '{api.url}' '{api.url}/join#.{publisher.key_id}' --data {tmp_path}")
-        assert (await describe("99.0", bytes(32))).endswith("ask the operator for the line that installs a worker.")
+        # The settings claim a later version than the signed script has.
+        assert notice.endswith("ask the operator for the line that installs a worker.")
+
+        script = await asyncio.to_thread(fetch_script, JoinLink(url=api.url, key_id=publisher.key_id, invite="x"), None)
+        assert (script.version, script.sha256) == (__version__, await fetch_digest(api, "/install.sh"))
+        assert script.sha256 in script.line
+        assert script.line.endswith(f" '{api.url}' '{api.url}/join#.{publisher.key_id}'")
+        with pytest.raises(SwarmError, match="not signed by the swarm's key"):
+            await asyncio.to_thread(fetch_script, JoinLink(url=api.url, key_id=peer_id_from_seed(bytes(32))), None)

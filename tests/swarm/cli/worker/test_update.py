@@ -1,0 +1,63 @@
+"""The parts of ``--auto-update`` that need no installed worker. See also ``tests/acceptance/test_auto_update.py``."""
+
+from pathlib import Path
+
+import pytest
+
+from swarm.cli.worker.installation import remove_old_versions
+from swarm.cli.worker.program import main
+from swarm.errors import ConfigurationError
+from swarm.installer.selection import read_selection, restore_selection
+from swarm.process.portable import lock_file
+from swarm.worker.embed import Worker
+from swarm.worker.settings import WorkerSettings
+
+LINK = "http://127.0.0.1:1/join"
+
+
+def select(home: Path, name: str, minor: int) -> None:
+    site_packages = home / f"lib/python3.{minor}/site-packages"
+    for directory in (site_packages, home / "bin", home / f"packages-{name}", home / f"python-{name}"):
+        directory.mkdir(parents=True, exist_ok=True)
+    (site_packages / "task-swarm.pth").write_text(f"packages-{name}")
+    (home / "pyvenv.cfg").write_text(f"home = python-{name}")
+    (home / "bin/python").unlink(missing_ok=True)
+    (home / "bin/python").symlink_to(home / f"python-{name}/python3")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("command", [(), ("install-service",)])
+def test_option_is_refused_unless_the_line_has_installed_the_worker(tmp_path, capfd, command):
+    assert main([*command, LINK, "--auto-update", "--data", str(tmp_path / "data")]) == 2
+    assert "--auto-update needs a worker that the one-line installer has installed" in capfd.readouterr().err
+    assert not (tmp_path / "data").exists()
+
+
+def test_embedded_worker_cannot_update_itself():
+    with pytest.raises(ConfigurationError, match="cannot update itself"):
+        Worker(LINK, settings=WorkerSettings(auto_update=True))
+
+
+@pytest.mark.parametrize("minor", [13, 14])
+def test_rollback_restores_the_interpreter_too(tmp_path, minor):
+    select(tmp_path, "old", 13)
+    previous = read_selection(tmp_path)
+    select(tmp_path, "new", minor)
+
+    restore_selection(tmp_path, previous)
+
+    assert (tmp_path / "bin/python").readlink() == tmp_path / "python-old/python3"
+    assert (tmp_path / "pyvenv.cfg").read_text() == "home = python-old"
+    assert (tmp_path / "lib/python3.13/site-packages/task-swarm.pth").read_text() == "packages-old"
+
+
+def test_selected_and_running_versions_are_not_removed(tmp_path):
+    for name in ("unused", "running", "selected"):
+        select(tmp_path, name, 13)
+
+    with (tmp_path / "packages-running/in-use.lock").open("a+") as lock:
+        lock_file(lock.fileno(), is_shared=True)
+        remove_old_versions(tmp_path)
+
+    remaining = sorted(path.name for path in tmp_path.glob("*-*"))
+    assert remaining == ["packages-running", "packages-selected", "python-selected"]
