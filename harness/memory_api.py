@@ -91,6 +91,7 @@ class MemoryApi:
         self.url, self.key_id = "http://memory", "memory"
         self.sessions = 1
         self.foreign_url: str | None = None
+        self.refusal: str | None = None
         self.down = False
         self.lose_answers = 0
         self.refuse: ErrorBody | None = None

@@ -117,6 +117,8 @@ async def log_idle(machine: StateMachine, api: ApiClient, *, clock: Callable[[],
         is_connected = api.connected
         if not is_connected and (url := api.foreign_url):
             log.info("idle", reason=f"another swarm now runs at {url}", todo="ask its operator for a new join link")
+        elif api.refusal:
+            log.info("idle", reason=api.refusal)
         else:
             todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}
             log.info("idle", reason=why_idle(machine, connected=is_connected, now=clock()), **todo)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 
 import attrs
 
@@ -13,6 +13,7 @@ from swarm.protocol.identity import Identity
 from swarm.system.net.byte_counts import ByteCounter
 from swarm.worker.api.client import ApiClient
 from swarm.worker.application import WorkerApplication
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
 from swarm.worker.outbox.journal import Journal
 
@@ -26,6 +27,7 @@ class Resources:
         send_bundle: sends compressed results to the root.
         is_paused: returns whether the owner has paused the worker.
         byte_counter: counts the traffic of all of the worker's connections.
+        watch: runs alongside the worker, and begins before its first poll.
     """
 
     identity: Identity
@@ -39,3 +41,4 @@ class Resources:
     send_bundle: SendBundle | None = None
     is_paused: Callable[[], bool] | None = None
     byte_counter: ByteCounter = attrs.field(factory=ByteCounter)
+    watch: Callable[[StateMachine], Awaitable[None]] | None = None

@@ -13,11 +13,11 @@ import signal
 import ssl
 import time
 import uuid
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import structlog
 import trio
@@ -36,7 +36,7 @@ from swarm.system.net.counted_sockets import count_bytes
 from swarm.system.process.logs import configure_fallback
 from swarm.system.process.platform import boottime
 from swarm.system.text.terminal import escape_line
-from swarm.worker.api.client import open_api_client
+from swarm.worker.api.client import ApiClient, open_api_client
 from swarm.worker.application import ApplicationPolls, Services, Startup, WorkerApplication
 from swarm.worker.copies import JobCopies
 from swarm.worker.credit import CreditWatch
@@ -99,6 +99,7 @@ async def run(
     working: trio.Event | None = None,
     reporter: StatusReporter | None = None,
     on_joined: Callable[[], None] | None = None,
+    watch: Callable[[ApiClient, StateMachine], Awaitable[None]] | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -113,6 +114,7 @@ async def run(
         working: set once the worker is running and handles stop requests.
         reporter: publishes the worker's status.
         on_joined: if given, the worker calls it once it has joined, and returns without taking a task.
+        watch: runs alongside the worker, and begins before its first poll.
 
     Raises:
         ApiUnreachable: no root responded on the first start.
@@ -139,6 +141,7 @@ async def run(
             tls=tls,
             rng=rng,
             find=partial(find_root_urls, settings, identity, root_url=link.url),
+            awaits_update=settings.auto_update and watch is not None and not settings.trial,
         ) as api,
         AsyncExitStack() as connected,
     ):
@@ -161,6 +164,7 @@ async def run(
             send_bundle=partial(send_bundle, api),
             rng=rng,
             byte_counter=byte_counter,
+            watch=None if watch is None else partial(watch, api),
             is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
         )
         async with trio.open_nursery() as notices:
@@ -224,6 +228,8 @@ async def work(
             settings, resources, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk
         )
         payee.attach(pipeline.dispatch, earnings, stack)
+        if resources.watch is not None:
+            await nursery.start(_run_watch, partial(resources.watch, machine))
         # The stages start from the end, because the results of the previous run are recovered first.
         uploads = pipeline.upload(payee)
         duty, traffic = pipeline.apply_owner_limits(wall)
@@ -243,6 +249,11 @@ async def work(
     uploads.close()
     if not settings.keep_results and pipeline.storage.total_bytes:
         await pipeline.storage.evict()
+
+
+async def _run_watch(watch: Callable[[], Awaitable[None]], task_status: Any) -> None:
+    task_status.started()  # this does not yield, so the watch takes its first step before the caller continues
+    await watch()
 
 
 def _create_state_machine(settings: WorkerSettings, resources: Resources, *, now: float) -> StateMachine:

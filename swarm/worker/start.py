@@ -6,8 +6,9 @@ import os
 import re
 import signal
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -28,11 +29,13 @@ from swarm.system.process.fast_import import WSL_ADVICE
 from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.system.process.sd_notify import notify_ready
 from swarm.system.process.suspension import handle_suspension
+from swarm.worker.api.client import ApiClient
 from swarm.worker.api.credentials import read_membership
 from swarm.worker.application import WorkerApplication
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
 from swarm.worker.disk_wait import retry_while_disk_is_full
 from swarm.worker.last_run import record_options
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.p2p import check_peer_options
 from swarm.worker.run import run
 from swarm.worker.settings import WorkerSettings
@@ -47,6 +50,9 @@ CA_BUNDLE_FILE: Final = "trusted.pem"
 #: The time in which a host that has just locked a directory records its name there.
 RECORD_WAIT_S: Final = 1.0
 
+#: A function that returns when the worker should stop. It begins before the first poll, and gets the data directory.
+Watch = Callable[[ApiClient, StateMachine, Path], Awaitable[None]]
+
 
 def start(
     settings: WorkerSettings,
@@ -59,12 +65,16 @@ def start(
     options: Mapping[str, str] | None = None,
     on_joined: Callable[[], None] | None = None,
     is_default_data: bool = False,
-) -> None:
-    """Run a worker in this process until it has drained after SIGINT, SIGTERM or SIGHUP.
+    watch: Watch | None = None,
+) -> bool:
+    """Run a worker in this process until it has drained after SIGINT, SIGTERM or SIGHUP, or after ``watch``.
 
     ``show_status`` is called once per second. If it is given, the startup summary is not passed to ``say``.
     ``record_options`` describes ``options``, and ``run`` describes ``on_joined``. With ``is_default_data``, this
     host gets a directory of its own if another has ``settings.data``.
+
+    Returns:
+        Whether it has stopped without a signal.
 
     Raises:
         SwarmError: the worker failed.
@@ -79,6 +89,7 @@ def start(
     _validate_settings(settings)
     for application in applications:
         application.check(settings)
+    signalled = trio.Event()
 
     def run_locked(reporter: StatusReporter) -> None:
         nonlocal settings
@@ -88,7 +99,16 @@ def start(
             _trust_in_uploads(settings.ca_file, identity.directory / CA_BUNDLE_FILE)
         trio.run(
             lambda: _run(
-                settings, join_link, identity, applications, reporter, say=say, executors=executors, on_joined=on_joined
+                settings,
+                join_link,
+                identity,
+                applications,
+                reporter,
+                say=say,
+                executors=executors,
+                on_joined=on_joined,
+                watch=watch,
+                signalled=signalled,
             )
         )
 
@@ -100,6 +120,7 @@ def start(
             record_options(directory, options)
         reporter = stack.enter_context(closing(StatusReporter(directory, show_status)))
         retry_while_disk_is_full(lambda: run_locked(reporter), directory)
+    return not signalled.is_set()
 
 
 def _lock(directory: Path, stack: ExitStack, *, is_default: bool) -> Path:
@@ -189,19 +210,28 @@ async def _run(
     say: Callable[[str], None],
     executors: Mapping[str, Executor] | None,
     on_joined: Callable[[], None] | None,
+    watch: Watch | None,
+    signalled: trio.Event,
 ) -> None:
     stop, stops = trio.open_memory_channel[signal.Signals | None](MAX_STOPS)
     working = trio.Event()
+
+    async def stop_after(watch: Watch, api: ApiClient, machine: StateMachine) -> None:
+        await watch(api, machine, identity.directory)
+        if not signalled.is_set():  # a second request would release the tasks
+            stop.send_nowait(None)
+
     numbers = [signal.SIGINT, signal.SIGTERM]
     if signal.getsignal(HANGUP_SIGNAL) is signal.SIG_DFL:  # nohup ignores it, and an application may handle it
         numbers.append(HANGUP_SIGNAL)
     with trio.open_signal_receiver(*numbers) as signals:
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(_forward_signals, signals, stop, working, nursery.cancel_scope)
+                nursery.start_soon(_forward_signals, signals, stop, working, signalled, nursery.cancel_scope)
                 nursery.start_soon(reporter.run)
                 nursery.start_soon(_notify_when_ready, working)
-                nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
+                if watch is None:
+                    nursery.start_soon(announce_upgrade, identity.directory, settings.ca_file, working, say)
                 await run(
                     settings,
                     link,
@@ -213,6 +243,7 @@ async def _run(
                     working=working,
                     reporter=reporter,
                     on_joined=on_joined,
+                    watch=None if watch is None else partial(stop_after, watch),
                 )
                 nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
@@ -231,9 +262,11 @@ async def _forward_signals(
     signals: AsyncIterator[int],
     stop: trio.MemorySendChannel[signal.Signals | None],
     working: trio.Event,
+    signalled: trio.Event,
     starting: trio.CancelScope,
 ) -> None:
     async for number in signals:
+        signalled.set()
         if not working.is_set():
             starting.cancel()  # there are no leases to drain yet
         try:

@@ -11,7 +11,7 @@ import click
 from swarm.cli.worker.options import data_option, load_settings
 from swarm.system.process.command_line import Command
 from swarm.system.text.durations import age
-from swarm.system.text.terminal import fit
+from swarm.system.text.terminal import escape_line, fit
 
 if TYPE_CHECKING:
     from swarm.worker.status import WorkerStatus
@@ -36,7 +36,9 @@ def status(as_json: bool, **options: Any) -> int:
     """
     import msgspec
 
+    from swarm.cli.worker.update.failures import read_failure
     from swarm.protocol.identity import is_locked, read_address
+    from swarm.system.process.log_sentences import add_remedy
     from swarm.worker.status import WorkerStatus, describe_stale_worker, read_status
 
     directory = load_settings(options).data.expanduser()
@@ -52,6 +54,9 @@ def status(as_json: bool, **options: Any) -> int:
     else:
         for line in filter(None, _describe(saved, age_s)):
             click.echo(fit(line, sys.stdout))
+    if failure := read_failure(directory):
+        text = f"warning: The last automatic update failed: {escape_line(failure.reason)}"
+        click.echo(fit(add_remedy(text, failure.todo) if is_running else text, sys.stderr), err=True)
     return 0 if is_running else EXIT_NOT_RUNNING
 
 

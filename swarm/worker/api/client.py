@@ -11,7 +11,7 @@ import math
 import os
 import random
 import ssl
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -50,7 +50,7 @@ from swarm.wire.credit import CreditRequest, CreditView
 from swarm.wire.fetching import CookiesSaved, RobotsBatchRequest, RobotsBatchResponse
 from swarm.wire.jobs import DeletedJobs, Reservation, ResultSize
 from swarm.wire.payments import EarningsView
-from swarm.worker.api.calls import REQUEST_TIMEOUT_S, call
+from swarm.worker.api.calls import REQUEST_TIMEOUT_S, call, download
 from swarm.worker.api.enrolment import ApiMember, FindRootUrls, find_nowhere
 from swarm.worker.api.proxy import create_http_client
 from swarm.worker.api.session import Push, Session, run_session
@@ -69,6 +69,8 @@ MAX_SPACE_REQUESTS: Final = 60
 SPARE_SPACE_S: Final = 5.0
 #: Many workers may share a slow root.
 INPUT_BLOCK_TIMEOUT_S: Final = 120.0
+#: The root may have to download it first.
+PYTHON_TIMEOUT_S: Final = 600.0
 #: The backoff is reset after a session that lasted this long or completed a poll, so that workers reconnect quickly to
 #: a root that restarts repeatedly.
 STABLE_SESSION_S: Final = 5.0
@@ -254,6 +256,9 @@ class ApiClient(ApiMember):
             self._last_error, self._http_poll_failed = exc.reason, True
             raise
         except ApiError as exc:
+            if self._tolerate_refusal(exc):
+                self._last_error, self._http_poll_failed = str(exc), True
+                raise ApiUnreachable(self.url, str(exc)) from exc
             if exc.code in FATAL_REFUSALS:
                 raise
             error = ErrorBody(exc.code, str(exc), retry_after_s=exc.retry_after_s, details=exc.details or None)
@@ -314,6 +319,10 @@ class ApiClient(ApiMember):
     async def fetch_input_block(self, task: str, cid: Cid, block: Cid) -> bytes:
         """Download an unverified block of a task's input. It raises the errors of ``fetch_input_permit``."""
         return await self._call("GET", f"/v1/tasks/{task}/inputs/{cid}/blocks/{block}", timeout_s=INPUT_BLOCK_TIMEOUT_S)
+
+    async def download_python(self, sha256: str, receive: Callable[[bytes], Awaitable[None]]) -> None:
+        """Pass an unverified build of Python to ``receive``. May raise ``ApiError`` or ``ApiUnreachable``."""
+        await download(self._http, f"{self.url}/install/python/{sha256}", receive, timeout_s=PYTHON_TIMEOUT_S)
 
     async def send_live_output(self, task: str, output: NewOutput) -> bool:
         """Send a running call's new output, and return whether the root has accepted it."""
@@ -440,6 +449,7 @@ class ApiClient(ApiMember):
         self._session = session
         self._polls_over_http = False
         self._key_is_fresh = True
+        self.refusal = None
         self.sessions += 1
         if self._settings_are_stale:
             self._announced_url = session.url
@@ -470,6 +480,7 @@ class ApiClient(ApiMember):
             self.sessions += 1
         self._polls_over_http = self._key_is_fresh = True
         self._http_poll_failed = False
+        self.refusal = None
         self._opened.set()
         with trio.move_on_after(HTTP_FALLBACK_S):
             while not self._http_poll_failed:
@@ -502,6 +513,7 @@ async def open_api_client(
     rng: random.Random | None = None,
     find: FindRootUrls = find_nowhere,
     on_join: Callable[[ApiClient], None] | None = None,
+    awaits_update: bool = False,
 ) -> AsyncIterator[ApiClient]:
     """Join a swarm and maintain a session with its root.
 
@@ -517,6 +529,7 @@ async def open_api_client(
         rng: The source of retry jitter.
         find: Looks up the swarm's root URLs by its key ID.
         on_join: Called with the client after it has joined, before the first session.
+        awaits_update: See ``ApiMember``.
 
     Raises:
         ApiUnreachable: No root responded.
@@ -542,6 +555,7 @@ async def open_api_client(
             find=find,
             trust=trust,
         )
+        api.awaits_update = awaits_update
         await api.join()
         if on_join is not None:
             on_join(api)

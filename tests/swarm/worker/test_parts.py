@@ -446,7 +446,7 @@ async def test_idle_log_suggests_doctor_if_root_is_unreachable(autojump_clock: M
     machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
     with capture_logs() as lines:
         for is_connected in (True, False):
-            api = SimpleNamespace(connected=is_connected, foreign_url=None)
+            api = SimpleNamespace(connected=is_connected, foreign_url=None, refusal=None)
             with trio.move_on_after(1.5 * IDLE_LOG_INTERVAL_S):
                 await log_idle(machine, api, clock=trio.current_time)
     online, offline = lines

@@ -7,12 +7,12 @@ from typing import Final
 import structlog
 from cachetools import LRUCache
 
-from swarm.apps.functions.worker import apparmor
 from swarm.apps.functions.worker.sandbox import Sandbox
 from swarm.content.call_reports import INPUT_TOO_LARGE
 from swarm.content.manifest import ContentRef
 from swarm.executors.base import TaskFailed
 from swarm.model import Cid
+from swarm.system.process import apparmor
 from swarm.system.text.sizes import format_bytes
 from swarm.worker.inputs.cache import InputCache
 

@@ -35,7 +35,8 @@ from swarm.apps.functions.worker.process import (
     create_layers,
     link_layers,
 )
-from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_versions
+from swarm.apps.functions.worker.python_downloads import PythonApi, PythonDownloads, list_downloadable
+from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_installed_versions
 from swarm.apps.functions.worker.relay import OutputApi, Relay, RelayCapture
 from swarm.apps.functions.worker.sandbox import GPU, NETWORK, Sandbox
 from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
@@ -47,6 +48,7 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.transcripts import NewOutput
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
+from swarm.installer.python import Build
 from swarm.model import Cid, JobId, Reason
 from swarm.system.process.retention import delete_tree
 from swarm.system.text.sizes import format_bytes
@@ -90,7 +92,7 @@ class CodeExecutor(FunctionExecutor):
         super().__init__(UNKNOWN_VERSION, children)
         self._program: Final = None if agent is None else read_program(agent)
         self._inherited: Final = read_inherited(agent)
-        versions = list_versions(variables) if agent is None else [OWN_PYTHON]
+        versions, self._builds = _list_pythons(variables) if agent is None else ([OWN_PYTHON], {})
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
         if self._program is not None:
             labels += (IN_PLACE_LABEL,)
@@ -127,6 +129,7 @@ class CodeExecutor(FunctionExecutor):
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
         preparations: Preparations,
+        python_api: PythonApi,
         fetcher: Fetcher | None = None,
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
@@ -140,7 +143,12 @@ class CodeExecutor(FunctionExecutor):
         self._copies = CopyLimit(compute_max_copy_bytes(self._sandbox), cache)
         commands = Commands(self._variables, cache.max_bytes, traffic, on_received, self._children.watch)
         self._environments = Environments(
-            cache, commands, lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version), start_soon, preparations
+            cache,
+            commands,
+            lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version),
+            start_soon,
+            preparations,
+            downloads=PythonDownloads(self._builds, python_api, commands),
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
@@ -330,6 +338,13 @@ class CodeExecutor(FunctionExecutor):
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
         if call.entry not in child.versions:
             await load_function(child, call, child.build_setup(_get_code(call), call.stamps or ()))
+
+
+def _list_pythons(variables: Mapping[str, str]) -> tuple[list[str], dict[str, Build]]:
+    """Return the versions that this worker offers, and the builds of those that it would have to download."""
+    installed = list_installed_versions(variables)
+    builds = {version: build for version, build in list_downloadable(variables).items() if version not in installed}
+    return sorted([*installed, *builds]), builds
 
 
 def _attach_tail(api: OutputApi, task: TaskBody, child: ChildProcess) -> None:

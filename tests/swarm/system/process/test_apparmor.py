@@ -2,7 +2,7 @@
 
 import subprocess
 
-from swarm.apps.functions.worker import apparmor
+from swarm.system.process import apparmor
 
 
 def test_only_an_active_restriction_counts(tmp_path):
