@@ -22,8 +22,8 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from swarm.apps.programs.hosts.client import LISTENER
+from swarm.system.platform.processes import exit_with_parent
 from swarm.system.process.fast_import import KECCAK_BACKEND, import_lean
-from swarm.system.process.platform import exit_with_parent
 
 _BROKER_MODULES: Final = (
     *(

@@ -20,7 +20,7 @@ import attrs
 
 from harness.checkout import list_project_files
 from harness.services.catalogue import SERVICES, add_server_directories
-from swarm.system.process.platform import count_cores
+from swarm.system.platform.resources import count_cores
 
 CORES: Final = count_cores()
 #: Far above the threshold for ``slow``, because a cheap test occasionally measures over a second.

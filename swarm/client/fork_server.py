@@ -24,6 +24,7 @@ from pathlib import Path
 from swarm.errors import SwarmError
 from swarm.model import Address
 from swarm.protocol.identity import ETH_FILE, open_identity, read_address
+from swarm.system.platform.processes import SIGNAL_BASE, exit_with_parent, set_process_name
 from swarm.system.process.children import (
     Child,
     ChildProcesses,
@@ -33,7 +34,6 @@ from swarm.system.process.children import (
     wait_for_exit,
 )
 from swarm.system.process.fast_import import configure_process, import_lean
-from swarm.system.process.platform import SIGNAL_BASE, exit_with_parent, set_process_name
 
 
 class ForkedWorker:

@@ -33,8 +33,8 @@ from swarm.system.net.error_text import is_untrusted, reason_of
 from swarm.system.net.http_clients import HttpClients
 from swarm.system.net.plain_http import secure_url
 from swarm.system.net.urls import is_this_machine
+from swarm.system.platform.sockets import detect_lost_peer, limit_unsent_bytes
 from swarm.system.process.lazy import import_httpx
-from swarm.system.process.platform import detect_lost_peer, limit_unsent_bytes
 from swarm.wire import MAX_POLL_BYTES, ErrorBody, Response, decode
 
 if TYPE_CHECKING:  # httpx is slow to import, so a local crawl imports it while its root starts

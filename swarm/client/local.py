@@ -35,13 +35,13 @@ from swarm.protocol.identity import is_locked
 from swarm.protocol.membership import Membership, Program, listen
 from swarm.system.net.plain_http import to_https
 from swarm.system.net.proxy import list_proxy_variables
+from swarm.system.platform.processes import SIGNAL_BASE, supports_fork
 from swarm.system.process.browser import find_browser
 from swarm.system.process.children import Child, ChildProcesses, can_fork, start_detached, wait_for_exit
 from swarm.system.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.system.process.idle import close_idle
 from swarm.system.process.lazy import import_httpx
 from swarm.system.process.locks import try_lock
-from swarm.system.process.platform import SIGNAL_BASE, supports_fork
 from swarm.system.process.xdg import get_xdg_home
 from swarm.system.text.exits import describe_exit
 from swarm.system.text.sizes import format_bytes

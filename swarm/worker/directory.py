@@ -17,7 +17,8 @@ from urllib.parse import quote
 import msgspec
 
 from swarm.protocol.identity import LOCK_FILE, is_locked, write_private
-from swarm.system.process.platform import identify_boot, rename_exclusively
+from swarm.system.platform.files import rename_exclusively
+from swarm.system.platform.processes import identify_boot
 
 HOST_FILE: Final = "host.json"
 #: Any other type of file system may be mounted by several hosts.

@@ -33,8 +33,8 @@ from swarm.protocol.signing import JoinLink
 from swarm.system.net.byte_counts import ByteCounter
 from swarm.system.net.certificates import trust_certificates
 from swarm.system.net.counted_sockets import count_bytes
+from swarm.system.platform.processes import boottime
 from swarm.system.process.logs import configure_fallback
-from swarm.system.process.platform import boottime
 from swarm.system.text.terminal import escape_line
 from swarm.worker.api.client import ApiClient, open_api_client
 from swarm.worker.application import ApplicationPolls, Services, Startup, WorkerApplication

@@ -1,7 +1,7 @@
 """An imitation of macOS on Linux. Put this directory on ``PYTHONPATH``.
 
 It removes the names that Python documents as unavailable on macOS, and adds ``F_FULLFSYNC``. Only our platform
-module sees ``darwin`` as the platform, because trio and asyncio would otherwise ask for kqueue.
+package sees ``darwin`` as the platform, because trio and asyncio would otherwise ask for kqueue.
 """
 
 import fcntl
@@ -47,5 +47,6 @@ def macos_fsync(descriptor):
 fcntl.fcntl, os.fsync = macos_fcntl, macos_fsync
 
 sys.platform = "darwin"
-importlib.import_module("swarm.system.process.platform")
+for name in ("files", "processes", "resources", "sockets"):
+    importlib.import_module(f"swarm.system.platform.{name}")
 sys.platform = "linux"

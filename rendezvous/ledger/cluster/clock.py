@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from swarm.system.process.platform import boottime
+from swarm.system.platform.processes import boottime
 
 
 class LedgerClock:

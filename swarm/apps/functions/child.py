@@ -44,14 +44,10 @@ from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
+from swarm.system.platform.files import line_buffer_c_stdout
+from swarm.system.platform.processes import kill_group_on_close, lower_priority, set_process_name
+from swarm.system.platform.resources import keep_freed_memory
 from swarm.system.process.frames import encode_frame, read_frame
-from swarm.system.process.platform import (
-    keep_freed_memory,
-    kill_group_on_close,
-    line_buffer_c_stdout,
-    lower_priority,
-    set_process_name,
-)
 
 if TYPE_CHECKING:
     import asyncio

@@ -20,7 +20,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Final
 
-from swarm.system.process.platform import read_fields
+from swarm.system.platform.files import read_fields
 from swarm.system.process.reading import close_waiting
 
 #: By default, a survey of all processes stays valid for this multiple of the time that it took.

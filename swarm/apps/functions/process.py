@@ -21,8 +21,9 @@ from swarm.apps.functions.output import Capture, write_to_log
 from swarm.content.environment import EnvironmentReport
 from swarm.executors.base import Tools
 from swarm.model import Reason
+from swarm.system.platform.processes import SIGNAL_BASE
+from swarm.system.platform.resources import read_resident_bytes
 from swarm.system.process.frames import LENGTHS, encode_frame
-from swarm.system.process.platform import SIGNAL_BASE, read_resident_bytes
 from swarm.system.process.portable import STOP_SIGNALS
 from swarm.system.text.exits import describe_exit
 

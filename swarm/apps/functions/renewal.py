@@ -24,7 +24,7 @@ from typing import Final
 from swarm.apps.functions.unshared import read_mounts
 from swarm.apps.functions.view import View
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER
-from swarm.system.process.platform import (
+from swarm.system.platform.processes import (
     AUTOGROUP_INTERVAL_S,
     SIGNAL_BASE,
     is_fork_safe,

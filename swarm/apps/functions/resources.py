@@ -10,7 +10,7 @@ import attrs
 import trio
 
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
-from swarm.system.process.platform import count_cores, count_gpus, read_memory_limit
+from swarm.system.platform.resources import count_cores, count_gpus, read_memory_limit
 from swarm.wire import MAX_SLOTS
 from swarm.wire.workers import NO_RESOURCES, Resources
 

@@ -19,7 +19,7 @@ import trio
 
 from swarm.apps.functions.presence import Activity, get_activity
 from swarm.apps.functions.process import ChildProcess
-from swarm.system.process.platform import confine_to_cpus
+from swarm.system.platform.resources import confine_to_cpus
 from swarm.system.text.sizes import format_bytes
 
 CHECK_INTERVAL_S: Final = 0.2

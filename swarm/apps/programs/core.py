@@ -49,7 +49,7 @@ from swarm.apps.programs.routing import Router
 from swarm.apps.programs.scheduler import Scheduler
 from swarm.apps.programs.shortcut import Shortcut
 from swarm.errors import ConfigurationError
-from swarm.system.process.platform import read_umask
+from swarm.system.platform.files import read_umask
 
 if TYPE_CHECKING:
     from swarm.apps.programs.sending.sender import Sender

@@ -16,7 +16,8 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, NoReturn
 
-from swarm.system.process.platform import count_read_bytes, count_written_bytes, make_expendable, read_fields
+from swarm.system.platform.files import count_read_bytes, count_written_bytes, read_fields
+from swarm.system.platform.resources import make_expendable
 
 #: A fork sends this byte whenever it has used ``_HEARTBEAT_S`` of CPU time. No pickle starts with it.
 _HEARTBEAT: Final = bytes([signal.SIGPROF])

@@ -28,7 +28,7 @@ from swarm.errors import BadRun, SwarmError
 from swarm.model import Status
 from swarm.protocol.deliveries import DeliveryState, DeliveryView, ExportRequest
 from swarm.system.files.outfile import clean_up_on_signals
-from swarm.system.process.platform import exit_with_parent
+from swarm.system.platform.processes import exit_with_parent
 from swarm.system.process.portable import sync_file
 from swarm.system.text.counts import number_of
 from swarm.wire import decode, encode

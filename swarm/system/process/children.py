@@ -25,8 +25,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import IO, Final, NoReturn, Protocol
 
+from swarm.system.platform.processes import exit_with_parent, is_fork_safe, set_process_name
 from swarm.system.process.fast_import import is_own_process
-from swarm.system.process.platform import exit_with_parent, is_fork_safe, set_process_name
 
 #: Longer than a worker's shutdown grace period.
 STOP_TIMEOUT_S: Final = 15.0

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from swarm.system.process.platform import read_fields
+from swarm.system.platform.files import read_fields
 
 #: Linux has ignored this limit since version 2.4.25.
 _RLIMIT_LOCKS: Final = 10

@@ -32,7 +32,7 @@ def configure_process(*, supports_windows: bool = False) -> None:
             sys.exit(f"error: this needs Linux; {WSL_ADVICE}")
         for stream in filter(None, (sys.stdout, sys.stderr)):  # a file would get a code page that lacks most characters
             stream.reconfigure(encoding="utf-8", errors="replace")  # type: ignore[union-attr]
-    from swarm.system.process.platform import keep_freed_memory  # a library may never need it
+    from swarm.system.platform.resources import keep_freed_memory  # a library may never need it
 
     _is_own_process = True
     escape_standard_streams()

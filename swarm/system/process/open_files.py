@@ -13,7 +13,7 @@ import sys
 from collections.abc import Container
 from typing import Final, NamedTuple
 
-from swarm.system.process.platform import count_mapped_pages, find_descriptor_path, list_shared_mappings
+from swarm.system.platform.files import count_mapped_pages, find_descriptor_path, list_shared_mappings
 
 # A recorder replaces the functions in modules' namespaces with slower wrappers, but not those in a tuple.
 _ORIGINALS: Final = (os.listdir, os.stat)

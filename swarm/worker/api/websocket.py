@@ -26,7 +26,7 @@ from swarm.model import RefusalCode
 from swarm.protocol.versions import API_AGENT
 from swarm.system.net.error_text import reason_of
 from swarm.system.net.proxy import find_proxy, proxy_of
-from swarm.system.process.platform import set_tcp_cork
+from swarm.system.platform.sockets import set_tcp_cork
 from swarm.worker.api.proxy import request_tunnel
 
 CONNECT_TIMEOUT_S: Final = 10.0

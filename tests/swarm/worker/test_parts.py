@@ -24,7 +24,7 @@ from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.cid import LEAF_BYTES, build
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import Failed, Grant
-from swarm.system.process.platform import boottime
+from swarm.system.platform.processes import boottime
 from swarm.wire import Hello, PeerSettings, Settings, SwarmSettings, TaskBody, decode, encode
 from swarm.worker import Worker
 from swarm.worker.embed import FunctionExecutor

@@ -39,7 +39,7 @@ from swarm.ipfs.frames import decompress
 from swarm.model import RefusalCode, Status
 from swarm.protocol.identity import Identity
 from swarm.system.net.bind import Bind
-from swarm.system.process.platform import boottime
+from swarm.system.platform.processes import boottime
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.api.client import ApiClient
 from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S

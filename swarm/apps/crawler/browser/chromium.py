@@ -15,7 +15,8 @@ from swarm.apps.crawler.browser.connection import CommandError, Connection, Mess
 from swarm.apps.crawler.browser.model import RENDER_CRASH, RENDER_MEMORY, BrowserSettings
 from swarm.apps.crawler.browser.tab import Tab
 from swarm.content.capture import TaskFailed
-from swarm.system.process.platform import is_executable_memory_denied, read_resident_bytes
+from swarm.system.platform.processes import is_executable_memory_denied
+from swarm.system.platform.resources import read_resident_bytes
 
 #: A script can fill about 1 GB per second.
 MEMORY_CHECK_INTERVAL_S: Final = 0.25

@@ -24,8 +24,8 @@ from swarm.apps.crawler.web.own_request import PLAIN
 from swarm.content.capture import Capture, TaskFailed
 from swarm.errors import ConfigurationError
 from swarm.system.net.urls import origin_of
+from swarm.system.platform.processes import is_executable_memory_denied
 from swarm.system.process.exception_groups import single_exception
-from swarm.system.process.platform import is_executable_memory_denied
 from swarm.wire import RequestOptions
 
 log = structlog.get_logger()

@@ -32,8 +32,8 @@ from swarm.apps.crawler.parsing.parser_client import (
 )
 from swarm.content.capture import Capture, TaskFailed
 from swarm.model import Reason
+from swarm.system.platform.resources import count_cores
 from swarm.system.process.logs import configure_fallback
-from swarm.system.process.platform import count_cores
 
 if TYPE_CHECKING:
     from swarm.apps.crawler.extract.analyses import Pages

@@ -23,9 +23,10 @@ import orjson
 import structlog
 
 import swarm
+from swarm.system.platform.processes import schedule_as_batch
+from swarm.system.platform.resources import read_resident_bytes
 from swarm.system.process.connected import start_connected
 from swarm.system.process.frames import LENGTHS, encode_frame, read_frame
-from swarm.system.process.platform import read_resident_bytes, schedule_as_batch
 
 #: The slowest real 1 MB page seen takes a second. Much longer means a hostile page or a runaway selector.
 PARSE_TIMEOUT_S: Final = 20.0

@@ -22,7 +22,7 @@ from swarm.model import Reason
 from swarm.system.net.byte_counts import add_transfer
 from swarm.system.net.error_text import reason_of
 from swarm.system.net.interfaces import lacks_family
-from swarm.system.process.platform import disable_delayed_ack
+from swarm.system.platform.sockets import disable_delayed_ack
 from swarm.system.process.portable import CONNECTION_IN_PROGRESS
 
 #: The head start of each address over the next one (RFC 8305 §5).

@@ -38,8 +38,8 @@ from swarm.content.locations import MAIN_NAMES
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import Cid
 from swarm.system.net.interruption import ThreadGroup
+from swarm.system.platform.resources import count_cores
 from swarm.system.process.idle import Idle, keep_idle, take_idle
-from swarm.system.process.platform import count_cores
 from swarm.wire import MAX_SLOTS, Submission
 from swarm.wire.jobs import HEARTBEAT_INTERVAL_S
 

@@ -12,7 +12,7 @@ from typing import Final
 from swarm.apps.functions.privacy import names, search
 from swarm.apps.functions.privacy.known import MAX_TEXT_BYTES, list_secrets, read_text
 from swarm.errors import ConfigurationError
-from swarm.system.process.platform import read_start_time_ns
+from swarm.system.platform.processes import read_start_time_ns
 from swarm.system.text.counts import format_list
 from swarm.system.text.paths import show_path
 from swarm.system.text.secrets import has_private_key, is_credential_name, is_key_name

@@ -26,7 +26,7 @@ from swarm.apps.functions.supervisor.system_calls import build_filter
 from swarm.apps.functions.supervisor.tracing import Stop, Tracer, install_filter, permit_tracer
 from swarm.apps.functions.wrappers import get_package
 from swarm.content.environment import Clearance, Kind, Supervision
-from swarm.system.process.platform import set_process_name
+from swarm.system.platform.processes import set_process_name
 
 #: A job gets this long to end after its call. It may have just been told to.
 _JOB_GRACE_S: Final = 1.0

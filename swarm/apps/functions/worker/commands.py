@@ -27,7 +27,7 @@ from swarm.executors.base import TaskFailed
 from swarm.executors.tracebacks import mask_text
 from swarm.model import Reason
 from swarm.system.net.proxy import describe_ignored_proxy
-from swarm.system.process import platform
+from swarm.system.platform import processes
 from swarm.system.process.exception_groups import leaf_exceptions
 from swarm.worker.inputs.cache import Workspace
 from swarm.worker.preparations import get_progress
@@ -44,11 +44,11 @@ WRITE_BYTES_PER_S: Final = 1e9
 _MAX_OUTPUT_BYTES: Final = 4000
 #: It runs a command at low priority, until its own standard input closes.
 _LAUNCHER: Final = """import runpy, subprocess, sys
-platform = runpy.run_path(sys.argv[1])
-platform["kill_group_on_close"](0)
-platform["lower_priority"](10)
+processes = runpy.run_path(sys.argv[1])
+processes["kill_group_on_close"](0)
+processes["lower_priority"](10)
 code = subprocess.call(sys.argv[2:], stdin=subprocess.DEVNULL)
-sys.exit(code if code >= 0 else platform["SIGNAL_BASE"] - code)"""
+sys.exit(code if code >= 0 else processes["SIGNAL_BASE"] - code)"""
 
 log = structlog.get_logger()
 
@@ -122,7 +122,7 @@ class Commands:
     async def _execute(self, command: Sequence[str], growing: Workspace, variables: dict[str, str]) -> tuple[int, str]:
         with tempfile.TemporaryFile() as output:
             process = await trio.lowlevel.open_process(
-                [sys.executable, "-I", "-S", "-c", _LAUNCHER, platform.__file__, *command],
+                [sys.executable, "-I", "-S", "-c", _LAUNCHER, processes.__file__, *command],
                 stdin=subprocess.PIPE,
                 stdout=output,
                 stderr=output,

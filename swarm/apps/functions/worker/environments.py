@@ -55,8 +55,8 @@ from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.executors.details import MAX_DETAIL_CHARS
 from swarm.executors.tracebacks import mask_text
 from swarm.model import JobId
+from swarm.system.platform.resources import count_cores
 from swarm.system.process.inventory import has_lost_files, record_files
-from swarm.system.process.platform import count_cores
 from swarm.system.process.retention import delete_tree
 from swarm.wire.preparations import PACKAGES, PYTHON
 from swarm.worker.inputs.cache import InputCache, Workspace

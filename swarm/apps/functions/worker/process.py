@@ -54,7 +54,8 @@ from swarm.content.locales import DEFAULT_LOCALE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Reason
-from swarm.system.process.platform import SIGNAL_BASE, read_resident_bytes
+from swarm.system.platform.processes import SIGNAL_BASE
+from swarm.system.platform.resources import read_resident_bytes
 from swarm.system.process.retention import delete_tree
 
 #: The limit on a sandbox's processes and threads.

@@ -17,8 +17,8 @@ from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_runtim
 from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
+from swarm.system.platform.resources import list_gpu_devices
 from swarm.system.process import apparmor
-from swarm.system.process.platform import list_gpu_devices
 
 #: The values of ``--grant`` that are not directories.
 NETWORK: Final = "network"

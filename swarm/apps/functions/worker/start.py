@@ -20,7 +20,7 @@ from swarm.apps.functions.worker.sandbox import GPU, NETWORK, RESERVED, Sandbox
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
-from swarm.system.process.platform import (
+from swarm.system.platform.resources import (
     choose_cpus,
     confine_to_cpus,
     count_cores,

@@ -17,7 +17,7 @@ import msgspec
 
 from swarm.apps.functions.privacy.names import HIDDEN, check_directory, check_private
 from swarm.content.layout import Layout, find_root, is_reproducible
-from swarm.system.process.platform import read_start_time_ns
+from swarm.system.platform.processes import read_start_time_ns
 from swarm.system.process.xdg import locate_xdg_home
 
 _SETTINGS: Final = "it has the settings of the swarm or of other applications"

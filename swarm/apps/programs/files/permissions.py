@@ -11,7 +11,7 @@ from typing import Final
 
 from swarm.content.file_uses import MEMBERS
 from swarm.ipfs.file_archive import Action, Entry
-from swarm.system.process.platform import copy_extended_attributes, read_umask
+from swarm.system.platform.files import copy_extended_attributes, read_umask
 
 _WRITE_BITS: Final = 0o222
 #: The times in ``os.stat_result`` are floats, which can still tell this difference.

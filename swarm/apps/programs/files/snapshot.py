@@ -30,7 +30,7 @@ from swarm.ipfs.cid import LEAF_BYTES, Link, raw_cid
 from swarm.ipfs.file_archive import Stored, build_leaves
 from swarm.ipfs.trees import MAX_INPUT_BYTES
 from swarm.model import Cid, JobId
-from swarm.system.process.platform import list_shared_mappings
+from swarm.system.platform.files import list_shared_mappings
 from swarm.system.process.reading import LockKeepingPath
 from swarm.system.text.sizes import format_bytes
 

@@ -29,7 +29,7 @@ from swarm.apps.functions.file_events import (
 from swarm.apps.programs.files.arguments import iter_paths
 from swarm.apps.programs.files.listing import DIRECTORY, Listing, Stamp
 from swarm.content.layout import Layout, find_root
-from swarm.system.process.platform import list_shared_mappings
+from swarm.system.platform.files import list_shared_mappings
 
 #: A burst ends with a pause of this length, or of the time that a listing takes, if that is shorter.
 _MAX_PAUSE_S: Final = 0.1

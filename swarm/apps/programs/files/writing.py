@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, Self
 
 from swarm.ipfs.file_archive import Action, digest_pieces, find_entry, read_file
-from swarm.system.process.platform import exchange_paths, rename_exclusively
+from swarm.system.platform.files import exchange_paths, rename_exclusively
 
 STAGING_PREFIX: Final = ".swarm-staged-"
 #: A file with this prefix may be the only copy of a user's version, so nothing cleans it away after a kill.

@@ -13,8 +13,8 @@ from typing import Final
 from swarm.apps.programs.guest.local_recorder import LocalRecorder, is_user_path
 from swarm.apps.programs.resuming.records import Identity, identify
 from swarm.ipfs.file_archive import digest_tail
+from swarm.system.platform.processes import is_forked
 from swarm.system.process.open_files import OpenFile, find_buffers, list_writable_files, stamp_open_files
-from swarm.system.process.platform import is_forked
 from swarm.system.text.paths import show_path
 
 

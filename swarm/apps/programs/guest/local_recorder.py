@@ -42,7 +42,7 @@ from swarm.apps.programs.resuming.records import (
 )
 from swarm.content.file_uses import MEMBERS, Use
 from swarm.content.layout import find_root
-from swarm.system.process.platform import find_descriptor_path
+from swarm.system.platform.files import find_descriptor_path
 
 #: The index of calls that are never reused. What they read still counts for later ones.
 UNRECORDED: Final = -1

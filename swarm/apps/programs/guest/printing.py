@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from swarm.apps.programs.guest.budget import EVENT_S, Budget
-from swarm.system.process.platform import count_pending_c_output
+from swarm.system.platform.files import count_pending_c_output
 
 _STDOUT: Final = 1
 _STDERR: Final = 2

@@ -18,7 +18,7 @@ from swarm.apps.functions.wrappers import watch_method
 from swarm.apps.programs.forks import count_read_without_keepers
 from swarm.apps.programs.guest.observations import Observations
 from swarm.apps.programs.resuming.records import ABSENT
-from swarm.system.process.platform import COUNTERS_BYTES
+from swarm.system.platform.files import COUNTERS_BYTES
 
 #: A reader that seeks, as those of ZIP and NumPy do, reads parts of its file again.
 _PASSES: Final = 3

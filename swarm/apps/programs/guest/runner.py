@@ -45,7 +45,7 @@ from swarm.content.dropin_format import CHANGED, CLEARANCE_PREFIX, ERROR, UNCHAN
 from swarm.content.environment import MACHINE_VARIABLES, Clearance
 from swarm.content.serialization.files import File
 from swarm.content.transcripts import LOG_VARIABLE
-from swarm.system.process.platform import open_write_counter
+from swarm.system.platform.files import open_write_counter
 
 #: A group ends once its results and its output have this size.
 _MAX_GROUP_BYTES: Final = 4_000_000

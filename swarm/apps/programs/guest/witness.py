@@ -32,9 +32,9 @@ from swarm.apps.programs.resuming.records import (
     observe,
     open_writer,
 )
+from swarm.system.platform.files import read_fields
 from swarm.system.process.descendants import Descendants
 from swarm.system.process.open_files import has_unnamed_shared_memory
-from swarm.system.process.platform import read_fields
 from swarm.system.process.retention import LIMIT_VARIABLE, Allowance
 
 #: Without ``--resume``, recording may take this long, besides its share of the time in calls.

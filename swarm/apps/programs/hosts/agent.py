@@ -21,12 +21,12 @@ from typing import Any, Final
 
 from swarm.apps.programs.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
 from swarm.apps.programs.hosts.workspace import PORT_FILE, locate_cache, open_workspace, remove_expired
-from swarm.system.process.platform import keep_freed_memory
+from swarm.system.platform.resources import keep_freed_memory
 
 #: The URL that the root calls its own. Nothing has that name, so a worker's key can go only to its agent.
 ROOT_URL: Final = "https://root.invalid"
 _WORKER: Final = """import sys
-from swarm.system.process.platform import exit_with_parent
+from swarm.system.platform.processes import exit_with_parent
 exit_with_parent({pid})
 from swarm.cli.worker.program import run_as_child
 sys.exit(run_as_child())"""

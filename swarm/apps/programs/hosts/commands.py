@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from swarm.apps.programs.hosts.askpass import NO_TERMINAL
 from swarm.apps.programs.hosts.lifecycle import Failure
 from swarm.apps.programs.hosts.places import Place, add_srun_defaults
-from swarm.system.process.platform import expand_slurm_counts
+from swarm.system.platform.resources import expand_slurm_counts
 
 #: A host's shell ends if it gets no input for this long.
 READ_LIMIT_S: Final = 45

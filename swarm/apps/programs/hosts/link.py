@@ -16,7 +16,7 @@ import zlib
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final
 
-from swarm.system.process.platform import enlarge_pipe
+from swarm.system.platform.files import enlarge_pipe
 
 #: Either end gives up after this long without data.
 SILENCE_S: Final = 30.0

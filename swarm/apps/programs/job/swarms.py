@@ -58,7 +58,7 @@ from swarm.content.locations import Location
 from swarm.content.machines import describe_machine
 from swarm.content.manifest import ContentRef
 from swarm.errors import ConfigurationError
-from swarm.system.process.platform import count_cores
+from swarm.system.platform.resources import count_cores
 from swarm.system.text import shell
 from swarm.system.text.counts import list_names
 from swarm.system.text.secrets import is_secret_variable

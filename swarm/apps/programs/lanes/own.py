@@ -33,7 +33,7 @@ from swarm.apps.programs.reasons import NeedsThisMachine
 from swarm.apps.programs.recorder import Recorder
 from swarm.apps.programs.resuming.records import OWN_PREFIX, TaskKey
 from swarm.content.dropin_format import split_verdict
-from swarm.system.process.platform import count_pending_c_output
+from swarm.system.platform.files import count_pending_c_output
 
 #: Runs a task in loky's processes, and returns a future for the list with its reply.
 RunInLoky = Callable[[Task], Future[list[Reply]]]

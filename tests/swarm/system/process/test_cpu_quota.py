@@ -3,7 +3,7 @@
 import pytest
 
 from swarm.apps.functions.worker.start import OWN_MEMORY_BYTES, choose_memory_limit
-from swarm.system.process.platform import (
+from swarm.system.platform.resources import (
     count_cores,
     read_allocated_cores,
     read_allocated_memory,

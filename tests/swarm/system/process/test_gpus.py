@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from swarm.system.process.platform import count_gpus
+from swarm.system.platform.resources import count_gpus
 
 WSL_CUDA = "usr/lib/wsl/lib/libcuda.so.1"
 LIST_SANDBOX_DEVICES = """

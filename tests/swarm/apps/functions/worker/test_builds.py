@@ -17,7 +17,7 @@ from swarm.apps.functions.worker.pythons import BASE_PYTHON
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.executors.base import TaskFailed
 from swarm.ipfs.blocks import BlockStore
-from swarm.system.process.platform import choose_cpus
+from swarm.system.platform.resources import choose_cpus
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.service import open_cache
 from swarm.worker.inputs.trees import forget_size, record_size

@@ -15,7 +15,7 @@ from harness.package_index import write_files
 from swarm.apps.programs.files import changes, kept, writing
 from swarm.errors import SwarmError
 from swarm.ipfs.file_archive import Action
-from swarm.system.process import platform
+from swarm.system.platform import files as platform
 from tests.seeds import list_seeds
 from tests.swarm.apps.programs.files.test_returned import pack, read_tree, receive
 
