@@ -22,6 +22,8 @@ import httpx
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
 from swarm.ipfs.cid import SHA2_256, parse_cid
+from swarm.ipfs.kubo_node import KuboNode
+from swarm.ipfs.walk import FileWalk
 
 CONFIGURATION: Final = (
     ("Addresses.Gateway", "[]"),
@@ -195,3 +197,18 @@ def running_kubo(
         yield kubo
     finally:
         kubo.stop()
+
+
+def read_block(multiaddr: str, cid: str, *, token: str | None = None, timeout_s: float = 20) -> bytes | None:
+    """Return a block from Kubo or from a root's IPFS API, or None if it is missing."""
+    with contextlib.closing(KuboNode(multiaddr, timeout_s=timeout_s, token=token)) as node:
+        return node.get(cid)
+
+
+def read_file(multiaddr: str, cid: str, max_bytes: int, *, token: str | None = None) -> bytes:
+    """Return a file, which is assembled from its blocks."""
+    walk = FileWalk(cid, max_bytes=max_bytes)
+    parts = []
+    while walk.wanted is not None:
+        parts.append(walk.feed(read_block(multiaddr, walk.wanted, token=token)))
+    return b"".join(parts)

@@ -1,8 +1,7 @@
-"""A blocking Kubo RPC client that uploads blocks and downloads them with CID verification.
+"""A worker's blocking client for uploading blocks. ``kubo_node`` reads them.
 
 The endpoint is either Kubo or the root's restricted subset of its API. ``ipfshttpclient.connect()`` is avoided because
-it rejects all recent Kubo versions. So are ``add`` and ``cat``: Kubo's ``cat`` silently truncates a file if a block is
-missing.
+it rejects all recent Kubo versions.
 """
 
 from __future__ import annotations
@@ -19,18 +18,10 @@ from typing import Final, Self
 import ipfshttpclient
 import ipfshttpclient.exceptions
 
-from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable
+from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.ipfs.car import CAR_TYPE, encode_car
-from swarm.ipfs.cid import Codec, parse_cid, verify_block
-from swarm.ipfs.kubo_rpc import (
-    IMPORT_OPTIONS,
-    import_batches,
-    imported_count,
-    is_not_found,
-    rpc_url,
-    shorten_tls,
-)
-from swarm.ipfs.walk import FileWalk
+from swarm.ipfs.cid import Codec, parse_cid
+from swarm.ipfs.kubo_rpc import IMPORT_OPTIONS, import_batches, imported_count, rpc_url, shorten_tls
 from swarm.model import Cid
 from swarm.system.net.error_text import BODY_LIMIT_HINT, reason_of
 from swarm.system.net.proxy import find_proxy
@@ -146,7 +137,7 @@ class IpfsUploader:
         if self._use_multipart:
             body = b"%b%b\r\n--%b--\r\n" % (self._part_head, body, self._boundary.encode())
             content_type = f"multipart/form-data; boundary={self._boundary}"
-        with self._translate_errors(blocks[0][0]):
+        with self._translate_errors():
             try:
                 (response,) = self._client._client.request(
                     "/dag/import",
@@ -175,50 +166,19 @@ class IpfsUploader:
     def _put_individually(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
         for cid, data in blocks:
             options = {"cid-codec": CODEC_NAMES[parse_cid(cid).codec], "mhtype": "sha2-256", "pin": "false"}
-            with self._translate_errors(cid):
+            with self._translate_errors():
                 stored = self._client.block.put(io.BytesIO(data), opts=options)["Key"]
             if stored != cid:
                 raise ContentMismatch(cid, f"{self.address} stored {str(stored)[:100]} instead of {cid}")
 
-    def get_block(self, cid: Cid) -> bytes:
-        """Download one block.
-
-        Raises:
-            BlockNotFound: The endpoint could not find the block in time.
-            IpfsUnreachable: The request failed.
-            ContentMismatch: The data does not match the CID.
-        """
-        parse_cid(cid)
-        with self._translate_errors(cid):
-            block: bytes = self._client.block.get(cid, opts={"timeout": f"{self._timeout_s:g}s"})
-        verify_block(cid, block)
-        return block
-
-    def get(self, cid: Cid, max_bytes: int) -> bytes:
-        """Download a file by its root CID.
-
-        Raises:
-            BlockNotFound: A block is missing.
-            IpfsUnreachable: A request failed.
-            ContentMismatch: The data does not match its CID.
-            MalformedInput: The content exceeds ``max_bytes`` or is not a file.
-        """
-        walk = FileWalk(cid, max_bytes=max_bytes)
-        parts = []
-        while (next_cid := walk.wanted) is not None:
-            parts.append(walk.feed(self.get_block(next_cid)))
-        return b"".join(parts)
-
     @contextmanager
-    def _translate_errors(self, cid: Cid) -> Iterator[None]:
-        """Convert the client library's exceptions to ``IpfsUnreachable`` or ``BlockNotFound``."""
+    def _translate_errors(self) -> Iterator[None]:
+        """Convert the client library's exceptions to ``IpfsUnreachable``."""
         try:
             yield
         except ipfshttpclient.exceptions.TimeoutError as exc:
             raise IpfsUnreachable(self.address, f"no response within {self._timeout_s:g} s") from exc
         except ipfshttpclient.exceptions.ErrorResponse as exc:
-            if is_not_found(exc):
-                raise BlockNotFound(self.address, cid) from exc
             raise IpfsUnreachable(self.address, str(exc)) from exc
         except (ipfshttpclient.exceptions.Error, OSError) as exc:  # errors of requests, or a missing CA bundle
             raise IpfsUnreachable(self.address, reason_of(exc)) from exc

@@ -1,4 +1,4 @@
-"""A thread-safe Kubo RPC client that reads and pins job archives."""
+"""A thread-safe Kubo RPC client that reads and pins job archives. It can stream, and use Unix sockets."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from harness.services.kubo import Kubo, find_kubo, running_kubo
+from harness.services.kubo import Kubo, find_kubo, read_block, read_file, running_kubo
 from swarm.errors import ConfigurationError, IpfsUnreachable, MalformedInput
 from swarm.ipfs import cid as cid_module
 from swarm.ipfs.cid import LEAF_BYTES, build, dag_pb_cid, links, parse_file_node, raw_cid
@@ -70,7 +70,7 @@ def test_kubo_reads_file_from_our_blocks(kubo: Kubo, uploader: IpfsUploader, siz
     uploader.put_blocks(dag.blocks.items())
     read = httpx.post(f"{kubo.url}/api/v0/cat", params={"arg": dag.root, "offline": "true"}, timeout=60)
     assert read.content == data
-    assert uploader.get(dag.root, size_bytes) == data
+    assert read_file(kubo.multiaddr, dag.root, size_bytes) == data
     stat = httpx.post(
         f"{kubo.url}/api/v0/files/stat", params={"arg": f"/ipfs/{dag.root}", "offline": "true"}, timeout=TEST_TIMEOUT_S
     ).json()
@@ -89,15 +89,13 @@ def test_multi_level_tree_matches_kubo(kubo: Kubo, leaves: int, monkeypatch: pyt
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 262_145, 3 * LEAF_BYTES])
 @pytest.mark.parametrize("raw_leaves", ["true", "false"])
-def test_files_from_older_kubo_profiles_are_readable(
-    kubo: Kubo, uploader: IpfsUploader, size_bytes: int, raw_leaves: str
-) -> None:
+def test_files_from_older_kubo_profiles_are_readable(kubo: Kubo, size_bytes: int, raw_leaves: str) -> None:
     data = content(size_bytes)
     options = {"cid-version": "1", "raw-leaves": raw_leaves, "chunker": "size-262144", "max-file-links": "174"}
-    assert uploader.get(add(kubo, data, options), size_bytes) == data
+    assert read_file(kubo.multiaddr, add(kubo, data, options), size_bytes) == data
 
 
-def test_directory_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
+def test_directory_is_rejected(kubo: Kubo) -> None:
     response = httpx.post(
         f"{kubo.url}/api/v0/add",
         params={"wrap-with-directory": "true"},
@@ -106,9 +104,9 @@ def test_directory_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
     )
     directory = json.loads(response.text.splitlines()[-1])["Hash"]
     with pytest.raises(MalformedInput):
-        parse_file_node(uploader.get_block(directory))
+        parse_file_node(read_block(kubo.multiaddr, directory))
     with pytest.raises(MalformedInput):
-        uploader.get(directory, 1000)
+        read_file(kubo.multiaddr, directory, 1000)
 
 
 def test_node_links_match_kubo_refs(kubo: Kubo) -> None:
@@ -118,27 +116,16 @@ def test_node_links_match_kubo_refs(kubo: Kubo) -> None:
     assert [link.cid for link in links(root, build(data).blocks[root])] == [json.loads(line)["Ref"] for line in refs]
 
 
-def test_missing_leaf_raises_instead_of_truncating(kubo: Kubo) -> None:
-    data = content(3 * LEAF_BYTES + 7)
-    dag = build(data)
-    with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=1) as uploader:
-        absent = raw_cid(data[LEAF_BYTES : 2 * LEAF_BYTES])
-        uploader.put_blocks((cid, block) for cid, block in dag.blocks.items() if cid != absent)
-        with pytest.raises(IpfsUnreachable):
-            uploader.get(dag.root, len(data))
-
-
-def test_upload_works_after_oversized_block_is_rejected(uploader: IpfsUploader) -> None:
+def test_upload_works_after_oversized_block_is_rejected(kubo: Kubo, uploader: IpfsUploader) -> None:
     block = bytes(2 * LEAF_BYTES + 1)
     with pytest.raises(IpfsUnreachable, match="2MiB"):
         uploader.put_blocks([(raw_cid(block), block)])
     uploader.put_blocks([(raw_cid(block[1:]), block[1:]), (dag_pb_cid(b"\x0a\x00"), b"\x0a\x00")])
-    assert uploader.get_block(dag_pb_cid(b"\x0a\x00")) == b"\x0a\x00"
+    assert read_block(kubo.multiaddr, dag_pb_cid(b"\x0a\x00")) == b"\x0a\x00"
 
 
-def test_block_lookup_timeout_raises_unreachable(kubo: Kubo) -> None:
-    with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=1) as uploader, pytest.raises(IpfsUnreachable):
-        uploader.get_block(raw_cid(b"nobody has it"))
+def test_block_lookup_ends_at_its_timeout(kubo: Kubo) -> None:
+    assert read_block(kubo.multiaddr, raw_cid(b"nobody has it"), timeout_s=1) is None
 
 
 def test_concurrent_uploaders_do_not_mix_blocks(kubo: Kubo) -> None:
@@ -147,7 +134,7 @@ def test_concurrent_uploaders_do_not_mix_blocks(kubo: Kubo) -> None:
             for item in range(20):
                 data = f"{number}/{item}".encode()
                 uploader.put_blocks([(raw_cid(data), data)])
-                assert uploader.get_block(raw_cid(data)) == data
+                assert read_block(kubo.multiaddr, raw_cid(data)) == data
 
     with ThreadPoolExecutor(8) as pool:
         for future in [pool.submit(put, number) for number in range(8)]:
@@ -160,13 +147,13 @@ def test_protected_kubo_requires_api_key(tmp_path: Path) -> None:
     with running_kubo(tmp_path / "kubo", configuration={"API.Authorizations": rights}, secret="secret") as daemon:
         with IpfsUploader(daemon.multiaddr, api_key="secret", timeout_s=5) as uploader:
             uploader.put_blocks([(raw_cid(b"x"), b"x")])
-            assert uploader.get_block(raw_cid(b"x")) == b"x"
+            assert read_block(daemon.multiaddr, raw_cid(b"x"), token="secret") == b"x"
         for key in (None, "guess"):
             with (
                 IpfsUploader(daemon.multiaddr, api_key=key, timeout_s=5) as uploader,
                 pytest.raises(IpfsUnreachable, match="403"),
             ):
-                uploader.get_block(raw_cid(b"x"))
+                uploader.put_blocks([(raw_cid(b"x"), b"x")])
 
 
 def test_missing_binary_error_names_install_script(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

@@ -21,11 +21,12 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from harness.patience import TEST_TIMEOUT_S
+from harness.services.kubo import read_block, read_file
 from rendezvous.api.worker import ipfs_rpc
 from rendezvous.api.worker.ipfs_rpc import MAX_ADD_BYTES, add_ipfs_routes
 from rendezvous.store.directory import DirectoryStore
 from rendezvous.store.port import RootStore
-from swarm.errors import BlockNotFound, ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
+from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, MalformedInput
 from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.car import CAR_TYPE, encode_car
 from swarm.ipfs.cid import LEAF_BYTES, MAX_BLOCK_BYTES, build, dag_pb_cid, raw_cid
@@ -110,20 +111,18 @@ async def test_uploaded_content_can_be_read(rpc: Rpc, size_bytes: int) -> None:
     await rpc.with_uploader(lambda uploader: uploader.put_blocks(dag.blocks.items()))
     assert await rpc.store.missing([(dag.root, None)]) == []
     assert await rpc.store.read(dag.root, size_bytes) == data
-    assert await rpc.with_uploader(lambda uploader: uploader.get(dag.root, size_bytes)) == data
+    assert await asyncio.to_thread(read_file, rpc.multiaddr, dag.root, size_bytes, token=KEY) == data
 
 
 async def test_content_over_read_limit_is_rejected(rpc: Rpc) -> None:
     dag = build(bytes(2 * LEAF_BYTES))
     await rpc.with_uploader(lambda uploader: uploader.put_blocks(dag.blocks.items()))
     with pytest.raises(MalformedInput):
-        await rpc.with_uploader(lambda uploader: uploader.get(dag.root, 2 * LEAF_BYTES - 1))
+        await asyncio.to_thread(read_file, rpc.multiaddr, dag.root, 2 * LEAF_BYTES - 1, token=KEY)
 
 
-async def test_missing_block_raises_block_not_found(rpc: Rpc) -> None:
-    with pytest.raises(BlockNotFound) as exc_info:
-        await rpc.with_uploader(lambda uploader: uploader.get_block(raw_cid(b"absent")))
-    assert exc_info.value.cid == raw_cid(b"absent")
+async def test_missing_block_is_reported_as_kubo_reports_it(rpc: Rpc) -> None:
+    assert await asyncio.to_thread(read_block, rpc.multiaddr, raw_cid(b"absent"), token=KEY) is None
 
 
 async def test_rpc_requires_worker_key(rpc: Rpc) -> None:
@@ -131,7 +130,7 @@ async def test_rpc_requires_worker_key(rpc: Rpc) -> None:
     await rpc.store.put(cid, b"secret")
     for key in (None, "", "swk_mallory"):
         with pytest.raises(IpfsUnreachable, match="API key"):
-            await rpc.with_uploader(lambda uploader: uploader.get_block(cid), api_key=key)
+            await asyncio.to_thread(read_block, rpc.multiaddr, cid, token=key)
         with pytest.raises(IpfsUnreachable, match="API key"):
             await rpc.with_uploader(lambda uploader: uploader.put_blocks([(raw_cid(b"x"), b"x")]), api_key=key)
     for command in ("add", "cat", "block/get", "block/put", "id", "version"):
@@ -202,22 +201,6 @@ async def test_invalid_server_response_raises_swarm_error(status: int, body: byt
 
         with pytest.raises(error):
             await asyncio.to_thread(put)
-
-
-async def test_block_with_wrong_bytes_is_rejected() -> None:
-    async def lie(_request: web.Request) -> web.Response:
-        return web.Response(body=b"other bytes")
-
-    app = web.Application()
-    app.router.add_post("/api/v0/block/get", lie)
-    async with TestServer(app) as server:
-
-        def get() -> bytes:
-            with IpfsUploader(f"/ip4/127.0.0.1/tcp/{server.port}", api_key=None, timeout_s=5) as uploader:
-                return uploader.get_block(raw_cid(b"x"))
-
-        with pytest.raises(ContentMismatch):
-            await asyncio.to_thread(get)
 
 
 # ── clients of Kubo ───────────────────────────────────────────────────────────────────────────────────────────────
