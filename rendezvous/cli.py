@@ -235,7 +235,7 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     from rendezvous.api.wheel import load_wheel
     from rendezvous.commands.last_start import save_options
     from rendezvous.root import serve
-    from swarm.protocol.identity import write_private
+    from swarm.system.files.atomic import write_private
     from swarm.system.process.sd_notify import notify_ready
 
     stop = asyncio.Event()

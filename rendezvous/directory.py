@@ -23,7 +23,8 @@ import msgspec
 from msgspec import Meta
 
 from swarm.errors import ConfigurationError, MalformedInput
-from swarm.protocol.identity import lock_directory, read_private, write_private
+from swarm.protocol.identity import lock_directory, read_private
+from swarm.system.files.atomic import write_private
 from swarm.wire import MAX_INT, AddressText, Count, decode
 
 SWARM_KEY: Final = "swarm.key"

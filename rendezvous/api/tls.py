@@ -12,7 +12,7 @@ import structlog
 from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.system.net.certificates import ROOT_CERTIFICATE_FILE
 
 log = structlog.get_logger()

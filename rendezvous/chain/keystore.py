@@ -17,7 +17,7 @@ import msgspec
 
 from swarm.errors import ConfigurationError
 from swarm.model import Address
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 _KEY_BYTES: Final = 32
 #: The order of secp256k1. A valid key is strictly between zero and this.

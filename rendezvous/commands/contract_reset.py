@@ -28,7 +28,7 @@ from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError, RpcError
 from swarm.eth.chain_reader import ChainReader
 from swarm.model import Wei
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 TEST_FUNDS_WEI: Final = 100 * 10**18
 _UNCHANGED: Final = "nothing was changed"

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.system.process.settings import declared
 
 #: Read by ``swarm.cli.doctor.directory``.

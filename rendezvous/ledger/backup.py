@@ -26,10 +26,11 @@ from rendezvous.ledger.db.counters import COUNTER_GAP, ERA, MAX_FENCES_PER_S, RE
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import driver_message, name_of, unavailable
 from rendezvous.ledger.db.hosts import build_connect_options
-from rendezvous.ledger.db.migrate import atomic_file, copy_sqlite, migrate, migration_state
+from rendezvous.ledger.db.migrate import copy_sqlite, migrate, migration_state
 from rendezvous.ledger.db.postgres import WRITE_LOCK, lock_key
 from rendezvous.ledger.db.tables import metadata
 from swarm.errors import ConfigurationError, LedgerUnavailable
+from swarm.system.files.atomic import atomic_file
 
 _SQLITE_MAGIC: Final = b"SQLite format 3\0"
 _POSTGRES_MAGIC: Final = b"PGDMP"

@@ -22,7 +22,8 @@ from rendezvous.store.port import RootStore
 from swarm.errors import ConfigurationError, ContentMismatch, MalformedInput, SwarmError
 from swarm.ipfs.cid import verify_block
 from swarm.model import Transition
-from swarm.protocol.identity import read_private, write_private
+from swarm.protocol.identity import read_private
+from swarm.system.files.atomic import write_private
 from swarm.system.net.backoff import backoff
 
 log = structlog.get_logger()

@@ -7,7 +7,6 @@ then pauses that program's jobs, and exits after the last program.
 
 from __future__ import annotations
 
-import fcntl
 import itertools
 import os
 import shutil
@@ -41,7 +40,7 @@ from swarm.system.process.children import Child, ChildProcesses, can_fork, start
 from swarm.system.process.fast_import import KECCAK_BACKEND, import_lean
 from swarm.system.process.idle import close_idle
 from swarm.system.process.lazy import import_httpx
-from swarm.system.process.locks import try_lock
+from swarm.system.process.portable import lock_file, unlock_file
 from swarm.system.process.xdg import get_xdg_home
 from swarm.system.text.exits import describe_exit
 from swarm.system.text.sizes import format_bytes
@@ -395,12 +394,12 @@ def open_local(settings: LocalSettings, environment: Mapping[str, str]) -> Local
     deadline = time.monotonic() + START_TIMEOUT_S
     with (directory / "start.lock").open("a") as lock:
         while time.monotonic() < deadline:
-            if try_lock(lock):
+            if lock_file(lock):
                 try:
                     if (client := _join(settings, directory, child_env)) is not None:
                         return client
                 finally:
-                    fcntl.flock(lock, fcntl.LOCK_UN)
+                    unlock_file(lock)
             time.sleep(POLL_INTERVAL_S)
     raise SwarmError(f"the local swarm did not start within {START_TIMEOUT_S:.0f} s", hint=f"see {directory}/root.log")
 

@@ -113,13 +113,13 @@ class PackDirectory:
                 yield
                 return
             with self._lock_path.open("ab", buffering=0) as file:
-                lock_file(file.fileno(), waits=True)
+                lock_file(file, waits=True)
                 self._is_locked = True
                 try:
                     yield
                 finally:
                     self._is_locked = False
-                    unlock_file(file.fileno())  # closing is not enough if the process has forked
+                    unlock_file(file)
 
     def write(self, pack: int, start: int, data: bytes) -> None:
         try:

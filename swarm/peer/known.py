@@ -16,7 +16,7 @@ import structlog
 from msgspec import Meta
 
 from swarm.errors import MalformedInput
-from swarm.system.process.portable import sync_file
+from swarm.system.files.atomic import write_private
 from swarm.wire import MultiaddrText, PeerIdText, decode
 
 log = structlog.get_logger(__name__)
@@ -116,14 +116,9 @@ class KnownPeers:
         peers = tuple(self._peers.values())
         if self._path is None or peers == self._saved:
             return
-        temporary = self._path.with_name(f".{self._path.name}.new")
         try:
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            with temporary.open("wb") as file:
-                file.write(msgspec.json.encode(peers))
-                file.flush()
-                sync_file(file.fileno())
-            temporary.replace(self._path)
+            write_private(self._path, msgspec.json.encode(peers))
         except OSError as exc:
             log.warning("known_peers_not_saved", path=str(self._path), reason=str(exc))
         else:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import os
 import secrets
-import tempfile
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,15 +21,12 @@ import msgspec
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.model import Address
 from swarm.protocol.signing import address_of, peer_id_from_seed
+from swarm.system.files.atomic import write_private
 from swarm.system.process.portable import (
     OPEN_EXACTLY,
     advise_if_exposed,
     lock_file,
     make_directory_private,
-    make_new_file_private,
-    replace_file,
-    sync_directory,
-    sync_file,
 )
 
 LOCK_FILE: Final = "lock"
@@ -263,24 +259,3 @@ def read_private(path: Path) -> bytes | None:
         if remedy := advise_if_exposed(path, descriptor):
             raise ConfigurationError(f"{path} is readable by others", hint=remedy)
         return file.read()
-
-
-def write_private(path: Path, body: bytes) -> None:
-    """Write a file for its owner alone, atomically and durably. A crash leaves either the old or the new content.
-
-    Raises:
-        OSError: The disk is full or the directory is not writable.
-    """
-    descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
-    try:
-        with open(descriptor, "wb") as file:
-            make_new_file_private(temporary)
-            file.write(body)
-            file.flush()
-            sync_file(file.fileno())
-        replace_file(temporary, path)
-    except BaseException:
-        with contextlib.suppress(FileNotFoundError):
-            os.unlink(temporary)
-        raise
-    sync_directory(path.parent)

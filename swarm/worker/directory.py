@@ -16,7 +16,8 @@ from urllib.parse import quote
 
 import msgspec
 
-from swarm.protocol.identity import LOCK_FILE, is_locked, write_private
+from swarm.protocol.identity import LOCK_FILE, is_locked
+from swarm.system.files.atomic import write_private
 from swarm.system.platform.files import rename_exclusively
 from swarm.system.platform.processes import identify_boot
 

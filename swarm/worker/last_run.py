@@ -10,7 +10,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 OPTIONS_FILE: Final = "options.json"
 

@@ -11,8 +11,8 @@ import structlog
 import trio
 from msgspec.structs import replace
 
-from swarm.protocol.identity import write_private
 from swarm.protocol.poll import MAX_MARK_CHARS, PollRejected, PollRequest, PollResponse
+from swarm.system.files.atomic import write_private
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.wake import Wake
 

@@ -23,7 +23,7 @@ from cachetools import LRUCache
 from swarm.content.capture import TaskDeclined
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import Reason, TaskId
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.system.net.byte_counts import ByteCounter
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import Count, Response, decode

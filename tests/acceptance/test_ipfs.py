@@ -19,7 +19,7 @@ from harness.scene import RootApi, Scene, Worker, noop, until
 from harness.services.kubo import Kubo, make_kubo, running_kubo
 from swarm.content.manifest import Manifest, decode_manifest
 from swarm.ipfs.cid import raw_cid
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 pytestmark = pytest.mark.kubo
 

@@ -76,7 +76,7 @@ import collections, json, pathlib, sys
 from rendezvous.ledger.db.engine import open_engine, open_plain_engine
 from rendezvous.ledger.backup import back_up
 from rendezvous.ledger.db.migrate import migrate
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.ipfs.packs import PackDirectory
 from swarm.system.files.sqlite_file import open_file
 

@@ -15,7 +15,8 @@ import trio
 from rendezvous.directory import ContractFile, open_directory
 from swarm.cli.worker.program import main
 from swarm.errors import ConfigurationError, StoreFull
-from swarm.protocol.identity import open_identity, write_private
+from swarm.protocol.identity import open_identity
+from swarm.system.files.atomic import write_private
 from swarm.worker.api.credentials import MEMBERSHIP_FILE, Membership, read_membership, save_membership
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE, open_voucher_store, read_voucher_store

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final
 
 from swarm.system.process.disks import open_local_directory, supports_sqlite
-from swarm.system.process.locks import locate_local_lock, try_lock, try_lock_path
+from swarm.system.process.locks import locate_local_lock, try_lock_path
+from swarm.system.process.portable import lock_file
 
 _SAVE_INTERVAL_S: Final = 5.0
 #: The pause after saving is at least this multiple of the time that it took.
@@ -41,7 +42,7 @@ async def open_working_copy(directory: Path, warn: Callable[[str], None], ended:
         parent = open_local_directory("roots", environment={})
     lock_path = locate_local_lock(directory)
     with lock_path.open("w") as lock:
-        while not try_lock(lock):  # noqa: ASYNC110 -- the previous program's root is still stopping
+        while not lock_file(lock):  # noqa: ASYNC110 -- the previous program's root is still stopping
             await asyncio.sleep(_UNLOCK_INTERVAL_S)
         await asyncio.to_thread(remove_abandoned, parent, lock_path.parent)
         copy = WorkingCopy(directory, parent / lock_path.name)

@@ -7,11 +7,10 @@ A PostgreSQL ledger is migrated only by the commands that are meant for it.
 from __future__ import annotations
 
 import contextlib
-import os
 import shlex
 import sqlite3
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,8 +21,8 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import list_error_types, list_location_options, name_of, unavailable
 from rendezvous.ledger.db.sqlite import SCHEMA_FILE, SqliteEngine, enable_auto_vacuum
 from swarm.errors import ConfigurationError, LedgerUnavailable
+from swarm.system.files.atomic import atomic_file
 from swarm.system.files.sqlite_file import connect_durably
-from swarm.system.process.portable import sync_file
 
 if TYPE_CHECKING:
     import sqlalchemy as sa
@@ -230,25 +229,6 @@ def _save_copy(ledger: Path, *, before: str) -> None:
             hint=f"free up {ledger.stat().st_size} bytes in that directory; nothing was changed",
         ) from exc
     log.info("ledger_copied", copy=str(copy), size_bytes=copy.stat().st_size)
-
-
-@contextlib.contextmanager
-def atomic_file(file: Path) -> Iterator[Path]:
-    """Yield a temporary path that is synced and renamed to ``file`` on success, or deleted on failure.
-
-    Raises:
-        OSError: the file can't be written.
-    """
-    temporary = file.with_name(f".{file.name}.part")
-    try:
-        temporary.unlink(missing_ok=True)
-        os.close(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
-        yield temporary
-        with temporary.open("rb") as written:
-            sync_file(written.fileno())
-        os.replace(temporary, file)
-    finally:
-        temporary.unlink(missing_ok=True)
 
 
 def copy_sqlite(source: Path, target: Path, *, progress: Callable[[int, int, int], object] | None = None) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.ledger.models.views import export_task, ledger_event, pack, result_view, task_view, unpack
+from rendezvous.ledger.models.views import ledger_event, pack, result_view, task_view, unpack
 from rendezvous.ledger.readers.lazy import LazyRunReader
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.system.text.ids import PART_OF_ID
@@ -281,25 +281,6 @@ class TaskReader(LazyRunReader):
         event = self._database.row("SELECT at FROM events ORDER BY id DESC LIMIT 1")
         worker = self._database.row("SELECT max(seen_at) AS at FROM workers")
         return max(0.0 if event is None else event.at, worker.at or 0.0)
-
-    def export_pending(self, after: int, *, now: float) -> tuple[list[dict[str, Any]], int | None]:
-        """Export a page of pending and waiting tasks.
-
-        Args:
-            after: the cursor from the previous call, or 0 to start.
-            now: the current ledger time.
-
-        Returns:
-            The tasks in submission format, each with its ``id``, ``job`` and ``owner``, and the next cursor, which is
-            None on the last page.
-        """
-        sql = """
-            SELECT id, seq FROM tasks WHERE seq > :after AND status IN ('pending', 'waiting')
-            ORDER BY seq LIMIT :limit
-        """
-        rows = self._database.rows(sql, after=after, limit=MAX_PAGE_SIZE)
-        tasks = [export_task(row, now=now) for row in self._task_rows([row.id for row in rows])]
-        return tasks, rows[-1].seq if len(rows) == MAX_PAGE_SIZE else None
 
     def existing(self, tasks: Iterable[TaskId]) -> frozenset[TaskId]:
         """Return the IDs that belong to existing, unarchived tasks."""

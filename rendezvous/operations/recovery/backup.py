@@ -35,7 +35,8 @@ from swarm.ipfs.pack_index import PackIndex, batched
 from swarm.ipfs.pack_store import PackStore
 from swarm.ipfs.packs import PackDirectory
 from swarm.model import Cid
-from swarm.protocol.identity import LOCK_FILE, lock_directory, write_private
+from swarm.protocol.identity import LOCK_FILE, lock_directory
+from swarm.system.files.atomic import write_private
 from swarm.system.files.sqlite_file import keep_readable
 
 #: Placeholder content of the ledger snapshot file while a backup or restore is incomplete.

@@ -26,7 +26,7 @@ from swarm.cli.base import EXIT_REFUSED, print_notice
 from swarm.cli.network.host_caches import delete_cache, measure_cache
 from swarm.cli.tables import print_table
 from swarm.errors import ConfigurationError, SwarmError
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.system.process.command_line import Command, print_error
 from swarm.system.text import shell
 from swarm.system.text.counts import number_of

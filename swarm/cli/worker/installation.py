@@ -47,7 +47,7 @@ def keep_own_version() -> Iterator[None]:
             if directory.parent == home:
                 with contextlib.suppress(OSError):  # a full or read-only disk must not stop the worker
                     lock = stack.enter_context((directory / _USE_LOCK).open("a+"))
-                    lock_file(lock.fileno(), is_shared=True)
+                    lock_file(lock, is_shared=True)
         yield
 
 
@@ -72,4 +72,4 @@ def _is_in_use(directory: Path) -> bool:
     if not (directory / _USE_LOCK).exists():
         return False
     with (directory / _USE_LOCK).open("a") as lock:
-        return not lock_file(lock.fileno())
+        return not lock_file(lock)

@@ -22,7 +22,7 @@ from swarm.cli.worker.link import last_swarm
 from swarm.cli.worker.options import describe_options, repeat_options, suggest_command
 from swarm.content.environment import GPU_VARIABLE, THREAD_VARIABLES
 from swarm.errors import ConfigurationError
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 from swarm.system.net.plain_http import PLAIN_HTTP_VARIABLE
 from swarm.system.process.logs import configure, configure_screen
 from swarm.system.process.screen import open_screen

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import time
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarm.errors import SwarmError
+from swarm.system.process.portable import lock_file, unlock_file
 from swarm.system.process.xdg import get_xdg_home
 
 POLL_INTERVAL_S: Final = 0.05
@@ -45,16 +45,16 @@ def hold_lock(*key: object, wait: bool = False) -> Iterator[None]:
 def _acquire(path: Path) -> IO[bytes] | None:
     """Create and lock a file unless it is in use. First delete the files that killed programs have left."""
     with path.parent.with_suffix(".lock").open("ab") as guard:
-        fcntl.flock(guard, fcntl.LOCK_EX)
+        lock_file(guard, waits=True)
         try:
             for other in path.parent.iterdir():
-                with suppress(BlockingIOError, FileNotFoundError), other.open("r+b") as unused:
-                    fcntl.flock(unused, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                    other.unlink()
+                with suppress(FileNotFoundError), other.open("r+b") as unused:
+                    if lock_file(unused):
+                        other.unlink()
             file = path.open("xb")
-            fcntl.flock(file, fcntl.LOCK_EX)
+            lock_file(file, waits=True)
         except FileExistsError:
             return None
         finally:
-            fcntl.flock(guard, fcntl.LOCK_UN)  # closing is not enough if another thread has forked
+            unlock_file(guard)
     return file

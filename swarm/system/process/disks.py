@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
 import stat
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
+
+from swarm.system.process.portable import lock_file
 
 NO_LOCK_ERRNOS: Final = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 _NETWORK_PREFIXES: Final = (
@@ -63,7 +64,6 @@ def _has_locks(directory: Path) -> bool:
 
     try:
         with tempfile.TemporaryFile(dir=directory) as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return lock_file(file)
     except OSError:
         return False
-    return True

@@ -3,28 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import functools
 import os
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
-from typing import IO, Any
 
 from swarm.system.process.disks import NO_LOCK_ERRNOS, open_local_directory
-
-
-def try_lock(file: IO[Any] | int, *, is_shared: bool = False) -> bool:
-    """Lock an open file without waiting, and return whether that has succeeded.
-
-    Raises:
-        OSError: The file system has no locks.
-    """
-    try:
-        fcntl.flock(file, (fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX) | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
+from swarm.system.process.portable import lock_file
 
 
 def is_held(path: os.PathLike[str], *, counts_shared: bool = False) -> bool:
@@ -32,7 +18,7 @@ def is_held(path: os.PathLike[str], *, counts_shared: bool = False) -> bool:
     try:
         descriptor = os.open(path, os.O_RDONLY)
         try:
-            return not try_lock(descriptor, is_shared=not counts_shared)
+            return not lock_file(descriptor, is_shared=not counts_shared)
         finally:
             os.close(descriptor)
     except OSError:  # it is missing, or its file system has no locks
@@ -45,9 +31,9 @@ def try_lock_path(path: Path, mode: str) -> Iterator[bool]:
     with contextlib.ExitStack() as stack:
         file = stack.enter_context(path.open(mode))
         try:
-            is_locked = try_lock(file)
+            is_locked = lock_file(file)
         except OSError:
-            is_locked = try_lock(stack.enter_context(locate_local_lock(path).open("w")))
+            is_locked = lock_file(stack.enter_context(locate_local_lock(path).open("w")))
         yield is_locked
 
 

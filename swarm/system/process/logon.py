@@ -74,7 +74,7 @@ class Logon:
             winreg.DeleteValue(key, self._entry)
         deadline = time.monotonic() + self._load().stop_timeout_s + RESTART_DELAY_S
         with self._lock.open("a") as lock:
-            while not lock_file(lock.fileno()):
+            while not lock_file(lock):
                 if time.monotonic() > deadline:
                     raise ConfigurationError("the service did not stop", hint="end pythonw.exe in Task Manager")
                 self._stop_request.touch()
@@ -90,7 +90,7 @@ class Logon:
     def supervise(self) -> None:
         """Run the service until it succeeds, fails for good, or is stopped. Do nothing if it is already running."""
         with self._lock.open("a") as lock:
-            if not lock_file(lock.fileno()):
+            if not lock_file(lock):
                 return
             self._stop_request.unlink(missing_ok=True)
             service = self._load()

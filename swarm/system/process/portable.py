@@ -12,7 +12,7 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import IO, Any, Final
 
 IS_WINDOWS: Final = sys.platform == "win32"
 
@@ -45,12 +45,13 @@ _SHARING_DELAYS_S: Final = (0.001, 0.01, 0.05, 0.1, 0.3, 0.5, 1.0)
 # Files
 
 
-def lock_file(descriptor: int, *, is_shared: bool = False, waits: bool = False) -> bool:
+def lock_file(file: IO[Any] | int, *, is_shared: bool = False, waits: bool = False) -> bool:
     """Lock an open file until it is closed, and return whether that has succeeded.
 
     Raises:
         OSError: The file system has no locks.
     """
+    descriptor = file if isinstance(file, int) else file.fileno()
     if sys.platform == "win32":
         return windows.lock(descriptor, is_shared=is_shared, waits=waits)
     operation = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
@@ -61,11 +62,12 @@ def lock_file(descriptor: int, *, is_shared: bool = False, waits: bool = False) 
     return True
 
 
-def unlock_file(descriptor: int) -> None:
+def unlock_file(file: IO[Any]) -> None:
+    """Release a lock. Closing the file is not enough if the process has forked."""
     if sys.platform == "win32":
-        windows.unlock(descriptor)
+        windows.unlock(file.fileno())
     else:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        fcntl.flock(file, fcntl.LOCK_UN)
 
 
 def read_range(path: os.PathLike[str] | str, start: int, size_bytes: int) -> bytes:

@@ -12,8 +12,8 @@ import structlog
 
 from swarm.client.address import parse_api_key
 from swarm.errors import ConfigurationError, MalformedInput, UntrustedSettings
-from swarm.protocol.identity import write_private
 from swarm.protocol.signing import MAX_SETTINGS_BYTES, verify_settings
+from swarm.system.files.atomic import write_private
 from swarm.system.files.disk_full import translate_disk_full
 from swarm.wire import Response, Settings, decode, encode
 

@@ -7,7 +7,7 @@ import pytest
 from rendezvous.store.kubo_login import read_authorization
 from swarm.errors import ConfigurationError
 from swarm.ipfs.kubo_rpc import rpc_url
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 
 @pytest.mark.parametrize(

@@ -14,8 +14,9 @@ import pytest
 from swarm.errors import ConfigurationError, DirectoryLocked
 from swarm.eth.abi import is_address
 from swarm.protocol import identity as identity_module
-from swarm.protocol.identity import open_identity, write_private
+from swarm.protocol.identity import open_identity
 from swarm.protocol.signing import peer_id_from_seed
+from swarm.system.files.atomic import write_private
 
 
 def mode(path: Path) -> int:

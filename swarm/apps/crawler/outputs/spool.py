@@ -10,7 +10,6 @@ tasks are downloaded again.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import shutil
@@ -22,6 +21,7 @@ from typing import IO, Final
 
 from swarm.model import TaskId
 from swarm.system.files.scratch import DiskSet, ScratchDatabase
+from swarm.system.process.portable import lock_file
 from swarm.system.process.xdg import get_xdg_home
 
 #: Spools older than this are considered abandoned.
@@ -51,9 +51,7 @@ class Spool:
         path = directory / hashlib.sha256(repr([*parts]).encode()).hexdigest()[:32]
         self._path: Path | None = path
         self._file: IO[bytes] = open(path, "a+b")  # noqa: SIM115 -- closed by close
-        try:
-            fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+        if not lock_file(self._file):
             self._file.close()
             self._path, self._file = None, tempfile.TemporaryFile(dir=directory)  # noqa: SIM115
         # Only the ID identifies a task: spools of earlier releases may have 0 as its position.

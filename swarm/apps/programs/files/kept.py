@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import collections
 import contextlib
-import fcntl
 import functools
 import os
 import shutil
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from swarm.system.process.locks import is_held
+from swarm.system.process.portable import lock_file
 from swarm.system.process.retention import (
     has_expired,
     list_state_directory,
@@ -54,7 +54,7 @@ class KeptFiles:
         descriptor = os.open(directory, os.O_RDONLY)
         weakref.finalize(self, os.close, descriptor).atexit = False
         with contextlib.suppress(OSError):  # some file systems have no locks
-            fcntl.flock(descriptor, fcntl.LOCK_SH)
+            lock_file(descriptor, is_shared=True, waits=True)
         return directory
 
     def keep_replaced(self, path: str, source: str) -> None:

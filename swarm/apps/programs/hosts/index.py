@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import functools
 import html
 import http.server
@@ -25,6 +24,7 @@ from urllib.parse import quote
 from swarm.apps.programs.hosts.resumable import resume_download
 from swarm.apps.programs.hosts.workspace import locate_cache, use_cache
 from swarm.system.process.inventory import has_lost_files, record_files
+from swarm.system.process.portable import lock_file
 
 _LISTING: Final = re.compile(r"/simple/([a-z0-9-]+)/")
 _WHEEL: Final = re.compile(r"/files/([0-9a-f]{64})/[^/]+")
@@ -56,7 +56,7 @@ def _ensure_entry(path: Path, create: Callable[[Path], Path]) -> Path:
     """Return an entry of the cache. If it is missing, one of the hosts with this home creates it in a new directory."""
     with path.with_suffix(".lock").open("w") as lock:
         with contextlib.suppress(OSError):  # the file system has no locks, so each host creates it
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            lock_file(lock, waits=True)
         if has_lost_files(path):
             shutil.rmtree(path)
         if not path.exists():

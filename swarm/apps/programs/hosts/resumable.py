@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
 import shutil
@@ -15,6 +14,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from swarm.apps.programs.hosts.workspace import UNWRITABLE_ERRNOS
+from swarm.system.process.portable import lock_file
 
 Opener = Callable[[urllib.request.Request], Any]
 
@@ -37,7 +37,7 @@ def resume_download(open_url: Opener, url: str, sha256: str, path: Path) -> Path
     try:
         with open(os.open(part, os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:
             with contextlib.suppress(OSError):  # without locks, all writers put the same bytes at the same offsets
-                fcntl.flock(file, fcntl.LOCK_EX)
+                lock_file(file, waits=True)
             while not path.exists():
                 offset = file.seek(0, os.SEEK_END)
                 _copy_rest(open_url, url, file)

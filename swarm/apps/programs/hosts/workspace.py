@@ -12,7 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from swarm.system.process.disks import open_local_directory
-from swarm.system.process.locks import is_held, try_lock
+from swarm.system.process.locks import is_held
+from swarm.system.process.portable import lock_file
 from swarm.system.process.retention import delete_tree, has_expired
 from swarm.system.process.xdg import get_xdg_home
 
@@ -57,7 +58,7 @@ def open_workspace() -> Iterator[Path]:
         workspace = parent / f"{socket.gethostname()}-{number}"
         workspace.mkdir(mode=0o700, exist_ok=True)
         with (workspace / "held").open("w") as lock:
-            if not try_lock(lock):
+            if not lock_file(lock):
                 continue
             workspace.touch()
             remove_expired(parent)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarm import __version__
-from swarm.protocol.identity import write_private
+from swarm.system.files.atomic import write_private
 
 FAILURE_FILE: Final = "failed-update.json"
 

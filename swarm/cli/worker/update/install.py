@@ -28,8 +28,9 @@ from swarm.cli.worker.update.watch import Update, report_failure
 from swarm.errors import SwarmError, UnreachableError
 from swarm.installer.line import quote_for_powershell
 from swarm.installer.selection import read_selection, restore_selection
-from swarm.protocol.identity import is_locked, write_private
+from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import format_join_link
+from swarm.system.files.atomic import write_private
 from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS, lock_file
 from swarm.worker.upgrade_notice import fetch_script, is_upgrade
 
@@ -92,7 +93,7 @@ class Updater:
 
     def remove_old_versions(self) -> None:
         with contextlib.suppress(OSError), (self.home / _LOCK_FILE).open("a") as lock:
-            if lock_file(lock.fileno()) and not self.is_replaced() and not (self.home / UNDO_FILE).exists():
+            if lock_file(lock) and not self.is_replaced() and not (self.home / UNDO_FILE).exists():
                 remove_old_versions(self.home)
 
     def apply(self, update: Update) -> bool:
@@ -128,9 +129,9 @@ class Updater:
     @contextlib.contextmanager
     def _lock(self) -> Iterator[IO[str]]:
         with (self.home / _LOCK_FILE).open("a") as lock:
-            if not lock_file(lock.fileno()):
+            if not lock_file(lock):
                 self.say("Waiting for another update of this installation…")
-                while not lock_file(lock.fileno()):
+                while not lock_file(lock):
                     time.sleep(_LOCK_INTERVAL_S)
             yield lock
 

@@ -229,7 +229,7 @@ async def test_job_without_its_finished_tasks_is_never_complete(
     await work(old, 1)
     lines = (await export(old))[1:]
     if is_earlier:
-        lines, _ = old.server.ledger.reader.export_pending(0, now=old.server.wall())
+        lines = [{name: value for name, value in line.items() if name not in ("state", "status")} for line in lines]
     cause = "without a budget" if is_earlier else "only part of the job"
 
     assert cause in (await load(new, lines))["jobs"][job]

@@ -117,19 +117,13 @@ def test_task_view_has_remaining_lease_time(world: World) -> None:
     assert world.reader.leases_of(BOB) == []
 
 
-def test_pending_tasks_are_exported_as_submitted(world: World) -> None:
-    world.submit_one(priority=8, requires=Requires(region="eu"), spec={"a": [1]})
+def test_ready_and_existing_tasks_are_found(world: World) -> None:
+    world.submit_one(priority=8, requires=Requires(region="eu"))
     world.submit_one(not_before_s=10.0)
     world.submit_one()
-    world.claim(ALICE)
-    exported, cursor = world.reader.export_pending(0, now=world.now)
-    assert cursor is None
-    assert len(exported) == 2
-    assert (exported[0]["priority"], exported[0]["spec"], exported[0]["owner"]) == (8, {"a": [1]}, "owner")
-    assert exported[0]["requires"] == Requires(region="eu")
-    assert (exported[1]["not_before_s"], exported[1]["expires_in_s"]) == (10.0, 604_800.0)
+    (lease,) = world.claim(ALICE)
     assert world.reader.ready_by_host(5) == [("site.test", 1)]
-    assert world.reader.existing([exported[0]["id"], "unknown"]) == {exported[0]["id"]}
+    assert world.reader.existing([lease.task, "unknown"]) == {lease.task}
 
 
 def test_results_and_inline_manifests_are_found(world: World) -> None:
