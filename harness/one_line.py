@@ -17,9 +17,9 @@ from uv import find_uv_bin
 
 from harness.scene import PROJECT
 from harness.tied import make_run_directory
-from swarm.apps.programs.hosts.downloads import ensure_wheel, name_file
 from swarm.installer.install import SOURCE_PACKAGES
 from swarm.installer.python import WORKER_PYTHON
+from swarm.system.downloads.files import ensure_wheel, name_file
 
 #: The user "nobody".
 USER_ID = 65534

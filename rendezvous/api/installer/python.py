@@ -46,17 +46,17 @@ def ensure_archive(build: Build) -> Path:
     """Return a build's archive in the root's cache. The first call blocks while it downloads the packages.
 
     Raises:
-        HostError: A package cannot be downloaded.
+        DownloadError: A package cannot be downloaded.
         OSError: The cache cannot be written.
     """
-    from swarm.apps.programs.hosts.downloads import ensure_cached  # slow to import
+    from swarm.system.downloads.files import ensure_cached  # slow to import
 
     return ensure_cached(f"python-{build.sha256}.tar.gz", functools.partial(write_archive, build.packages))
 
 
 def write_archive(packages: Mapping[str, str], path: Path) -> str:
     """Download and join some packages, and return the digest of the uncompressed archive."""
-    from swarm.apps.programs.hosts.downloads import download
+    from swarm.system.downloads.files import download
 
     digest = hashlib.sha256()
     with gzip.open(path, "wb", compresslevel=6) as archive:

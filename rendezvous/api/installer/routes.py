@@ -53,14 +53,14 @@ async def download_python(server: ApiServer, call: Call) -> web.StreamResponse |
 
     The root gets each build from conda-forge when it is first requested, and keeps it in its cache.
     """
-    from swarm.apps.programs.hosts.shell import HostError  # slow to import
+    from swarm.system.downloads.files import DownloadError  # slow to import
 
     build = find_build(call.path("digest"))
     if build is None:
         return Refusal(RefusalCode.NOT_FOUND, "this root has other builds of Python; see /join to upgrade")
     try:
         path = await asyncio.get_running_loop().run_in_executor(_DOWNLOADER, ensure_archive, build)
-    except (HostError, OSError) as exc:
+    except (DownloadError, OSError) as exc:
         log.warning("python_unavailable", reason=str(exc), todo="let the root reach conda.anaconda.org")
         return Refusal(RefusalCode.INTERNAL, "the root cannot download Python; its log has the cause")
     return web.FileResponse(path, headers={"Content-Type": ARCHIVE_TYPE})

@@ -32,13 +32,13 @@ from rendezvous.settings import RootSettings
 from rendezvous.store.private_blocks import open_private_blocks
 from rendezvous.wiring import OPERATOR, is_worker, new_trusted_invite
 from swarm.apps.programs.hosts.agent import ROOT_URL
-from swarm.apps.programs.hosts.downloads import DownloadUnavailable
 from swarm.apps.programs.hosts.hub import Hub
 from swarm.apps.programs.hosts.uplink import Upload
 from swarm.apps.programs.private_directories import INPUTS
 from swarm.model import JobId, Role
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import JoinLink, format_join_link
+from swarm.system.downloads.files import DownloadUnavailable
 from swarm.system.net.bind import Bind
 from swarm.system.process.logs import configure
 

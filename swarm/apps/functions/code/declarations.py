@@ -13,10 +13,10 @@ import msgspec
 from packaging.markers import Marker
 from packaging.requirements import Requirement
 
-from swarm.apps.functions.code.indexes import Indexes, read_toml
 from swarm.apps.functions.code.releases import LINUX, Release, Wheel
 from swarm.apps.functions.distributions import OWN_DISTRIBUTION, list_installed, normalize_name
 from swarm.errors import ConfigurationError
+from swarm.system.downloads.indexes import Indexes, read_toml
 
 #: From PEP 723.
 _METADATA: Final = re.compile(r"(?m)^# /// script$\s(?P<content>(^#(| .*)$\s)+)^# ///$")

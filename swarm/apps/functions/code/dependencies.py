@@ -17,13 +17,13 @@ from packaging.utils import canonicalize_version
 
 from swarm.apps.functions.code.bundle import Lock
 from swarm.apps.functions.code.declarations import Declaration, read_declaration
-from swarm.apps.functions.code.indexes import Indexes, NoSolution
 from swarm.apps.functions.code.releases import Release, compare_release
 from swarm.apps.functions.code.resolution import Resolver
 from swarm.apps.functions.code.usage import list_linux_requirements, list_loaded_extras, list_required
 from swarm.apps.functions.distributions import Distribution, list_installed, normalize_name
 from swarm.content.environment import OWN_PYTHON, PYTHONS
 from swarm.errors import ConfigurationError
+from swarm.system.downloads.indexes import Indexes, NoSolution
 from swarm.system.net.interruption import ThreadGroup
 
 #: The number of releases that are compared with their index at once.

@@ -20,7 +20,6 @@ from typing import Final, NamedTuple
 import attrs
 
 from swarm.apps.functions.code.conda import CondaEnvironment, find_environment, find_program_environment
-from swarm.apps.functions.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.apps.functions.code.installed import Provider
 from swarm.apps.functions.code.packing import Project, collect_project
 from swarm.apps.functions.code.usage import find_distribution
@@ -37,6 +36,7 @@ from swarm.content.environment import (
     stamp_variable,
 )
 from swarm.content.layout import find_root
+from swarm.system.downloads.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.system.text.paths import show_path
 
 #: The number of directory entries that are compared with one pattern.

@@ -25,10 +25,10 @@ from packaging.markers import Marker
 from packaging.tags import Tag, compatible_tags, cpython_tags, parse_tag, sys_tags
 
 from swarm.apps.functions.code.bundle import Package
-from swarm.apps.functions.code.indexes import Indexes
 from swarm.apps.functions.distributions import Distribution, count_overwritten
 from swarm.content.environment import OWN_PYTHON
 from swarm.errors import ConfigurationError
+from swarm.system.downloads.indexes import Indexes
 from swarm.system.text.counts import list_names
 
 #: The values of environment markers on a worker with a sandbox.

@@ -12,10 +12,10 @@ from pathlib import Path
 from typing import Final
 
 from swarm.apps.functions.code.declarations import parse_releases
-from swarm.apps.functions.code.indexes import Indexes, NoSolution, read_toml
 from swarm.apps.functions.code.releases import Release
 from swarm.apps.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed
 from swarm.content.environment import OWN_PYTHON, PYTHONS
+from swarm.system.downloads.indexes import Indexes, NoSolution, read_toml
 
 
 class Resolver:

@@ -17,7 +17,6 @@ from cachetools import LRUCache
 
 from swarm.apps.functions.code.conda import CondaEnvironment
 from swarm.apps.functions.code.differences import Difference, find_differences, find_providers
-from swarm.apps.functions.code.indexes import get_cache_file, write_cache_file
 from swarm.apps.functions.code.installed import Installed, Provider, describe_provider
 from swarm.apps.functions.code.packing import Project
 from swarm.apps.functions.distributions import SITE_DIRECTORIES, list_installed
@@ -29,6 +28,7 @@ from swarm.content.environment import EnvironmentReport, Kind, Observation
 from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError
 from swarm.model import Reason
+from swarm.system.downloads.indexes import get_cache_file, write_cache_file
 from swarm.system.text.counts import list_names, number_of
 from swarm.system.text.sizes import format_bytes
 

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final
 import attrs
 import msgspec
 
-from swarm.apps.functions.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.apps.functions.code.installed import Installed, Package
 from swarm.apps.functions.code.packing import Project
 from swarm.apps.functions.privacy.files import describe_withheld
@@ -29,6 +28,7 @@ from swarm.ipfs.cid import Link, link_leaves
 from swarm.ipfs.file_archive import MAX_MEMBERS, read_file
 from swarm.ipfs.trees import MAX_INPUT_BYTES, measure_member
 from swarm.model import Cid, JobId
+from swarm.system.downloads.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.system.text.counts import format_list
 from swarm.system.text.paths import show_path
 from swarm.system.text.secrets import remove_url_credentials

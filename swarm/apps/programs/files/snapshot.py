@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from blake3 import blake3
 
-from swarm.apps.functions.code.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import MAX_TEXT_BYTES, list_secrets
 from swarm.apps.programs.files.listing import DIRECTORY, Stamp
@@ -30,6 +29,7 @@ from swarm.ipfs.cid import LEAF_BYTES, Link, raw_cid
 from swarm.ipfs.file_archive import Stored, build_leaves
 from swarm.ipfs.trees import MAX_INPUT_BYTES
 from swarm.model import Cid, JobId
+from swarm.system.downloads.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.system.platform.files import list_shared_mappings
 from swarm.system.process.reading import LockKeepingPath
 from swarm.system.text.sizes import format_bytes

@@ -20,7 +20,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarm.apps.programs.hosts.link import MAX_PAYLOAD_BYTES, Kind, Link, LinkLost, Socket
-from swarm.apps.programs.hosts.workspace import PORT_FILE, locate_cache, open_workspace, remove_expired
+from swarm.apps.programs.hosts.workspace import PORT_FILE, locate_cache, open_workspace
+from swarm.system.downloads.cache import remove_expired
 from swarm.system.platform.resources import keep_freed_memory
 
 #: The URL that the root calls its own. Nothing has that name, so a worker's key can go only to its agent.

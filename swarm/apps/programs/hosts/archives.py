@@ -19,12 +19,12 @@ from typing import Final, NamedTuple
 from packaging import tags
 from packaging.requirements import Requirement
 
-from swarm.apps.functions.code.indexes import Indexes
 from swarm.apps.functions.distributions import list_installed, normalize_name
 from swarm.apps.functions.runtime import list_project_files
-from swarm.apps.programs.hosts.downloads import download, ensure_cached
 from swarm.apps.programs.hosts.shell import HostError
 from swarm.errors import ConfigurationError
+from swarm.system.downloads.files import download, ensure_cached
+from swarm.system.downloads.indexes import Indexes
 
 if sys.version_info >= (3, 14):
     from compression import zstd

@@ -81,7 +81,7 @@ class Hub:
 
     def list_wheels(self, package: str) -> dict[str, str]:
         """Return the names of a package's allowed wheels, by their hashes."""
-        from swarm.apps.programs.hosts.downloads import name_file  # connecting must not wait for this import
+        from swarm.system.downloads.files import name_file  # connecting must not wait for this import
 
         return {sha256: name_file(url) for sha256, (name, url) in self._wheels.items() if name == package}
 
@@ -91,14 +91,14 @@ class Hub:
         Raises:
             DownloadUnavailable: Its index keeps failing.
         """
-        from swarm.apps.programs.hosts.downloads import DownloadUnavailable, ensure_wheel
+        from swarm.system.downloads.files import DownloadError, DownloadUnavailable, ensure_wheel
 
         if sha256 not in self._wheels:
             return None
         try:
             async with self._services.supplies.locks[sha256], self._downloads:
                 return await asyncio.to_thread(ensure_wheel, self._wheels[sha256][1], sha256)
-        except (HostError, OSError) as exc:
+        except (DownloadError, OSError) as exc:
             self.messages.say_once(f"The hosts lack a package, because {exc}", key="download")
             if isinstance(exc, DownloadUnavailable):
                 raise

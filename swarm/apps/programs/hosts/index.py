@@ -21,8 +21,9 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
-from swarm.apps.programs.hosts.resumable import resume_download
-from swarm.apps.programs.hosts.workspace import locate_cache, use_cache
+from swarm.apps.programs.hosts.workspace import locate_cache
+from swarm.system.downloads.cache import use_cache
+from swarm.system.downloads.resumable import resume_download
 from swarm.system.process.inventory import has_lost_files, record_files
 from swarm.system.process.portable import lock_file
 

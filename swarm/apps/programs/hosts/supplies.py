@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 from swarm.apps.programs.hosts import sameness
 from swarm.apps.programs.hosts.client import get_own_installation
 from swarm.apps.programs.hosts.shell import HostError
+from swarm.system.downloads.files import DownloadError
 from swarm.system.platform.files import read_umask
 
 if TYPE_CHECKING:
@@ -45,5 +46,7 @@ class Supplies:
         async with self.locks[archive.name]:
             try:
                 return await asyncio.to_thread(archive.build)
+            except DownloadError as exc:
+                raise HostError(str(exc)) from None
             except OSError as exc:
                 raise HostError(f"this machine cannot prepare {archive.title}: {exc}") from None

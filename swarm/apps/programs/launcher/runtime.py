@@ -13,11 +13,11 @@ from typing import Final
 
 import uv
 
-from swarm.apps.functions.code.indexes import Indexes, get_cache_file
 from swarm.apps.functions.runtime import COMPILED_MODULES, PURE_MODULES, list_compiled_requirements, locate_module
 from swarm.apps.programs import private_interfaces
 from swarm.content.environment import PYTHONS
 from swarm.errors import ConfigurationError
+from swarm.system.downloads.indexes import Indexes, get_cache_file
 
 #: What a pool needs beside the modules of a child process.
 _POOL_MODULES: Final = ("cachetools", "packaging", "pathspec")

@@ -9,8 +9,8 @@ import pytest
 
 from harness.sites import open_site, reply
 from swarm.apps.programs.hosts import archives
-from swarm.apps.programs.hosts.downloads import locate_cache
 from swarm.apps.programs.hosts.shell import HostError
+from swarm.system.downloads.files import locate_cache
 
 PYTHON = archives.describe_python("3.11", archives.Platform("aarch64", 36))
 

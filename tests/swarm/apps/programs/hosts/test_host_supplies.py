@@ -14,9 +14,8 @@ import pytest
 
 from swarm.apps.functions.distributions import normalize_name
 from swarm.apps.programs.hosts import archives
-from swarm.apps.programs.hosts.downloads import download, ensure_cached
-from swarm.apps.programs.hosts.shell import HostError
 from swarm.apps.programs.hosts.workspace import open_workspace
+from swarm.system.downloads.files import DownloadError, download, ensure_cached
 
 #: These packages are optional, and are imported only because this environment has them.
 OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
@@ -87,7 +86,7 @@ def test_a_download_uses_the_login_of_its_own_index_and_checks_the_hash(tmp_path
         url = f"http://127.0.0.1:{server.server_port}/a.whl"
         try:
             monkeypatch.setenv("UV_INDEX", "http://me:other@127.0.0.1:1/simple")
-            with pytest.raises(HostError, match="another hash"):
+            with pytest.raises(DownloadError, match="another hash"):
                 download(url, "0" * 64, tmp_path / "a")
             monkeypatch.setenv("UV_INDEX", f"http://me:p%40ss@127.0.0.1:{server.server_port}/simple")
             download(url, hashlib.sha256(b"wheel").hexdigest(), tmp_path / "a")

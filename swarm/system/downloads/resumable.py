@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any, BinaryIO
 
-from swarm.apps.programs.hosts.workspace import UNWRITABLE_ERRNOS
+from swarm.system.downloads.cache import UNWRITABLE_ERRNOS
 from swarm.system.process.portable import lock_file
 
 Opener = Callable[[urllib.request.Request], Any]

@@ -1,4 +1,4 @@
-"""The hub's downloads for its hosts, and its cache of them."""
+"""The files that a machine downloads and caches for its hosts or workers."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from swarm.apps.functions.code.indexes import Indexes
-from swarm.apps.programs.hosts.resumable import Opener, locate_part, resume_download
-from swarm.apps.programs.hosts.shell import HostError
-from swarm.apps.programs.hosts.workspace import UNWRITABLE_ERRNOS, remove_expired, use_cache
+from swarm.errors import SwarmError
+from swarm.system.downloads.cache import UNWRITABLE_ERRNOS, remove_expired, use_cache
+from swarm.system.downloads.indexes import Indexes
+from swarm.system.downloads.resumable import Opener, locate_part, resume_download
 from swarm.system.net.certificates import trust_certificates
 from swarm.system.process.retention import measure_tree
 from swarm.system.process.xdg import get_xdg_home
@@ -35,7 +35,11 @@ _DOWN_S: Final = 60.0
 _down_until: Final[dict[str, float]] = {}
 
 
-class DownloadUnavailable(HostError):
+class DownloadError(SwarmError):
+    """A file cannot be downloaded."""
+
+
+class DownloadUnavailable(DownloadError):
     """A download keeps failing, but may succeed later."""
 
 
@@ -80,7 +84,7 @@ def download(url: str, sha256: str, path: Path) -> None:
     """Save a file. It uses the login of an index on the same server, which hosts never see.
 
     Raises:
-        HostError: It cannot be downloaded, or has another digest.
+        DownloadError: It cannot be downloaded, or has another digest.
     """
     parts = urlsplit(url)
     plain_url = parts._replace(netloc=parts.netloc.rpartition("@")[2]).geturl()
@@ -105,7 +109,7 @@ def _download_with_retries(open_url: Opener, url: str, sha256: str, path: Path) 
                 raise
             message = f"this machine cannot download {url}: {getattr(exc, 'reason', exc)}"
             if not _is_transient(exc):
-                raise HostError(message) from None
+                raise DownloadError(message) from None
             if (size_bytes := measure_tree(locate_part(path))) > most_bytes:
                 most_bytes = size_bytes
                 pauses_s = list(_PAUSES_S)
