@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final
 
-from rendezvous.apps.functions.ledger.code_senders import DenyCode, deny_code
+from rendezvous.ledger.db.counters import HAS_DENIED_CODE
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.admin_ops import Admit, EndLogin, Enrol, PutInvite, PutKey, Revoke, Revoked, UseLoginLink
 from rendezvous.ledger.models.base import WorkerRef
@@ -53,6 +53,7 @@ INVITED: Final = Sql("""
     SELECT digest FROM invited WHERE digest = :digest AND address = :address AND instance = :instance
 """)
 ADMIT: Final = Sql("INSERT INTO invited (digest, address, instance) VALUES (:digest, :address, :instance)")
+_DELETE_CODE_SENDER: Final = Sql("DELETE FROM code_senders WHERE owner = :owner")
 END_INVITES: Final = Sql("""
     UPDATE invites SET uses_left = 0 WHERE digest IN (SELECT digest FROM invited WHERE address = :owner)
 """)
@@ -183,10 +184,20 @@ def revoke(tx: Transaction, op: Revoke) -> Revoked:
     tx.db.run(PUT_REVOCATION, owner=op.owner, who=op.who, why=op.why, now=tx.now)
     tx.db.run(END_INVITES, owner=op.owner)
     delete_trust(tx, op.owner)
-    deny_code(tx, DenyCode(owner=op.owner, who=op.who, why=op.why))
+    withdraw_code_permission(tx, op.owner, who=op.who, why=op.why)
     log_action(tx, who=op.who, action="revoked", subject=op.owner, why=op.why)
     requeued = _remove_workers(tx, workers, who=op.who, detail=f"its worker was revoked: {op.why}")
     return Revoked(keys=keys, workers=tuple(worker.ref for worker in workers), requeued=requeued)
+
+
+def withdraw_code_permission(tx: Transaction, owner: str, *, who: str, why: str) -> bool:
+    """Withdraw a requester's permission to send code. Return False if it had none."""
+    if not tx.db.run(_DELETE_CODE_SENDER, owner=owner):
+        return False
+    tx.rule_cache.clear_code_senders()
+    tx.set_counter(HAS_DENIED_CODE, 1)
+    log_action(tx, who=who, action="denied code", subject=owner, why=why)
+    return True
 
 
 def admit(tx: Transaction, op: Admit) -> bool:

@@ -11,59 +11,41 @@ its caller. If the database is unavailable, every operation gets ``LedgerUnavail
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
 import structlog
-from msgspec.structs import replace
 
-from rendezvous.apps.crawler.ledger.cookies import SaveCookies, prefetch_cookies, save_cookies
-from rendezvous.apps.crawler.ledger.request_options import HoldsProxy, holds_proxy
-from rendezvous.apps.crawler.ledger.robots import SaveRobots, save_robots
-from rendezvous.apps.functions.ledger import code_senders
 from rendezvous.ledger import (
-    accounts,
-    admin,
-    core_limits,
-    credit,
-    new_start,
-    progress,
     recovery,
     rollback,
-    space,
-    suspension,
-    sweep,
     timeline,
-    trust,
 )
-from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, Timekeeper, confirmed_time
+from rendezvous.ledger.cluster.timekeeper import Timekeeper
 from rendezvous.ledger.db.writer import open_writer
-from rendezvous.ledger.hooks import LedgerHooks
-from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
+from rendezvous.ledger.dispatch import Dispatcher
+from rendezvous.ledger.hooks import LedgerHooks, find_link_follower
+from rendezvous.ledger.jobs import schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import LedgerEvent, Op
+from rendezvous.ledger.payments import open_money
 from rendezvous.ledger.policy.leases import REARM_S
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state import storage_limits
 from rendezvous.ledger.state.live_workers import LiveWorkers
 from rendezvous.ledger.state.rules import PAID_WORK_WAITS, WAITS_FOR_NONCE
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter, Tokens, TokensWanted
-from rendezvous.ledger.state.transaction import Transaction, load_money
-from rendezvous.ledger.tasks import archive
-from rendezvous.ledger.tasks.claim import assign, build_poll_result, grant
-from rendezvous.ledger.tasks.offers import ChooseOffers, choose_offers
-from rendezvous.ledger.tasks.report import process_reports
-from rendezvous.ledger.tasks.submit import SPOT_CHECKED, submit
-from swarm.errors import LedgerUnavailable
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.submit import SPOT_CHECKED
+from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import CRAWL_KIND, TERMINAL, TaskId
-from swarm.system.process.lazy import lazy_function
 
 if TYPE_CHECKING:
-    from rendezvous.apps.crawler.ledger.frontier.pages import Page
     from rendezvous.ledger.db.engine import LedgerEngine
 
 log = structlog.get_logger()
+
+_NO_CRAWLER: Final = "this root runs without the crawler, so it cannot change a crawl"
 
 
 @attrs.frozen(kw_only=True)
@@ -77,116 +59,6 @@ class Group:
 
     results: list[Any]
     events: list[LedgerEvent]
-
-
-def _process_polls(tx: Transaction, requests: Sequence[ops.ProcessPoll]) -> list[ops.PollResult]:
-    polls = process_reports(tx, requests)
-    tx.write()
-    grant(tx, recovery.apply_grace_period(tx, polls))
-    tx.write()
-    prefetch_cookies(tx, (granted[:2] for poll in polls for granted in poll.granted))
-    return [build_poll_result(tx, poll) for poll in polls]
-
-
-def _set_rate_limit(tx: Transaction, op: ops.SetHostPace) -> None:
-    tx.hosts.set_rate_limit(op.host, rate_per_s=op.rate_per_s, burst=op.burst, one_at_a_time=op.one_at_a_time)
-
-
-def _probe(tx: Transaction, _op: ops.Probe) -> None:
-    tx.next("probe")
-
-
-#: The handler for each operation type, in execution order. Handlers of ``_BATCHED`` types take a list of operations.
-#: They run after all links have been queued, and after payment operations, which are not listed here.
-#: The types of the crawler and of job imports are listed by name, so that they are not imported.
-HANDLERS: Final[Mapping[type | str, Callable[[Transaction, Any], Any]]] = {
-    rollback.CheckMark: lambda tx, op: rollback.check_mark(tx, op.mark),
-    rollback.CheckNonce: rollback.check_nonce,
-    rollback.CheckVoucher: rollback.check_voucher,
-    deletion.DeleteJob: deletion.delete_job,
-    deletion.PurgeJob: deletion.purge_job,
-    deletion.FinishDeletion: deletion.finish_deletion,
-    core_limits.SetCoreLimit: core_limits.set_core_limit,
-    storage_limits.SetStorageLimit: storage_limits.set_storage_limit,
-    admin_ops.PutKey: accounts.put_key,
-    code_senders.AllowCode: code_senders.allow_code,
-    code_senders.DenyCode: code_senders.deny_code,
-    credit.SetCreditName: credit.set_credit_name,
-    credit.HideName: credit.hide_name,
-    ops.KeepAcceptance: accounts.save_acceptance,
-    admin_ops.PutInvite: accounts.put_invite,
-    trust.PutTrustedInvite: trust.put_trusted_invite,
-    admin_ops.Enrol: accounts.enrol,
-    ops.SaveWorkerStatus: accounts.save_worker_statuses,
-    ops.KeepSigningKey: accounts.save_signing_key,
-    SaveCookies: save_cookies,
-    "RequestSession": lazy_function("rendezvous.apps.crawler.ledger.logins:request_session"),
-    "PaceLogin": lazy_function("rendezvous.apps.crawler.ledger.logins:pace_login"),
-    "FinishLogin": lazy_function("rendezvous.apps.crawler.ledger.logins:finish_login"),
-    SaveRobots: save_robots,
-    HoldsProxy: holds_proxy,
-    ops.SetHostPace: _set_rate_limit,
-    ops.HoldHost: lambda tx, op: tx.hosts.hold(op.host, for_s=op.for_s, why=op.why),
-    space.PauseForSpace: space.pause_for_space,
-    admin_ops.Pause: admin.pause,
-    admin_ops.Resume: admin.resume,
-    admin_ops.ApproveVersion: admin.approve,
-    ops.NoteElsewhere: lambda tx, op: tx.fleet.merge_remote(op.workers),
-    ops.Probe: _probe,
-    ReadConfirmedTime: lambda tx, _: confirmed_time(tx),
-    ops.Rearm: lambda tx, _: sweep.rearm(tx),
-    ops.Sweep: lambda tx, op: sweep.sweep(tx, reaps=op.reaps),
-    ops.Submit: submit,
-    "SubmitEarlierExport": lazy_function("rendezvous.ledger.transfer.restore:submit_earlier_export"),
-    "RestoreTasks": lazy_function("rendezvous.ledger.transfer.restore:restore_tasks"),
-    "FinishImport": lazy_function("rendezvous.ledger.transfer.restore:finish_import"),
-    open_jobs.CloseJob: open_jobs.close_job,
-    open_jobs.RecordHeartbeat: open_jobs.record_heartbeat,
-    open_jobs.CloseAbandonedJobs: open_jobs.close_abandoned_jobs,
-    inputs.AddInputBlocks: inputs.add_input_blocks,
-    ops.ChangeRules: lazy_function("rendezvous.apps.crawler.ledger.operations:change_rules"),
-    schedules.AddSchedule: schedules.add,
-    schedules.ChangeSchedule: schedules.change,
-    schedules.PutPart: schedules.put_part,
-    schedules.RemoveSchedule: schedules.remove,
-    schedules.StartRun: schedules.start,
-    deliveries.FinishDelivery: deliveries.finish,
-    deliveries.RenewDelivery: deliveries.renew,
-    deliveries.Redeliver: deliveries.redeliver,
-    deliveries.ClaimDelivery: deliveries.claim,
-    ops.Cancel: admin.cancel,
-    ops.Replay: admin.replay,
-    admin_ops.FailByHand: admin.fail_by_hand,
-    admin_ops.RevokeLeases: admin.revoke_leases,
-    admin_ops.Quarantine: admin.quarantine,
-    admin_ops.LiftQuarantine: admin.lift,
-    admin_ops.SetAntiAffinity: admin.set_anti_affinity,
-    ops.RemoveWorker: accounts.remove_worker,
-    admin_ops.Revoke: accounts.revoke,
-    trust.RevokeTrust: trust.revoke_trust,
-    trust.ReleaseUntrusted: trust.release_untrusted,
-    admin_ops.Admit: accounts.admit,
-    admin_ops.EndLogin: accounts.end_login,
-    admin_ops.UseLoginLink: accounts.use_login_link,
-    recovery.SubmitStatement: recovery.submit_statement,
-    new_start.MarkNewStart: new_start.mark_new_start,
-    new_start.ConfirmNewStart: new_start.confirm_new_start,
-    suspension.ConfirmAccess: suspension.confirm_access,
-    recovery.AdvanceRecovery: recovery.advance,
-    ops.ProcessPoll: _process_polls,
-    ops.Assign: assign,
-    ChooseOffers: choose_offers,
-    ops.ArchiveTasks: archive.archive_tasks,
-    ops.ClearLanes: archive.delete_empty_queues,
-    progress.SampleJobs: progress.sample,
-    "KeepFields": lazy_function("rendezvous.apps.crawler.ledger.field_stats:save_fields"),
-    "SaveReview": lazy_function("rendezvous.apps.crawler.ledger.reviews:save_review"),
-    "SaveRepairedResults": lazy_function("rendezvous.apps.crawler.ledger.repairs:save_repaired_results"),
-    "FinishRepair": lazy_function("rendezvous.apps.crawler.ledger.repairs:finish_repair"),
-    "EndWarnings": lazy_function("rendezvous.apps.crawler.ledger.field_stats:end_warnings"),
-}
-_BATCHED: Final = (ops.Submit, schedules.StartRun, ops.ProcessPoll, ops.SaveWorkerStatus)
-_ORDER: Final = {kind: index for index, kind in enumerate(HANDLERS)}
 
 
 class LedgerCore:
@@ -218,6 +90,8 @@ class LedgerCore:
         self.awaits_nonce_check = False
         self.announced_event = 0
         self._hooks: Final = hooks
+        self._link_follower: Final = find_link_follower(hooks)
+        self._dispatcher: Final = Dispatcher(hooks)
         self._checks_nonce: Final = checks_nonce
         #: True until this connection has committed, and the time at which it last started a segment.
         self._is_new_connection = True
@@ -232,7 +106,7 @@ class LedgerCore:
         #: The counters read by ``acquire_write_lock``, or None if it has not opened a transaction.
         self._open_counters: dict[str, int] | None = None
         #: The pages that it prepared before taking the lock.
-        self._prepared: list[Page | None] = []
+        self._prepared: list[Any] = []
         #: True if any job uses spot checks. Assumed until the first group has read the counters.
         self.has_spot_checks = True
 
@@ -258,10 +132,8 @@ class LedgerCore:
         try:
             # Reads can see commits that are not durable yet. If a crash undoes them, it also ends this connection.
             self._connection.connect()
-            if follows := list_follows(ops):
-                from rendezvous.apps.crawler.ledger.frontier.pages import prepare_pages
-
-                self._prepared = prepare_pages(self._connection, follows)
+            if self._link_follower is not None and (follows := list_follows(ops)):
+                self._prepared = self._link_follower.prepare(self._connection, follows)
             self._open_counters = self._connection.begin()
         except Exception:  # noqa: BLE001 -- ``apply`` repeats these steps and reports the error to the right caller
             self._abandon()
@@ -318,14 +190,21 @@ class LedgerCore:
         if self._fleet.reconnect_by is None:
             self._fleet.reconnect_by = now + REARM_S
         tx = Transaction(
-            self._connection, counters, self._fleet, settings=self._settings, rng=self._rng, now=now, tokens=tokens
+            self._connection,
+            counters,
+            self._fleet,
+            settings=self._settings,
+            rng=self._rng,
+            now=now,
+            open_money=open_money,
+            tokens=tokens,
         )
         before = self._check_history(tx)
-        results = _dispatch(tx, ops, iter(self._follow_links(tx, list_follows(ops))))
-        if any(event.kind == CRAWL_KIND for event in tx.events):
-            from rendezvous.apps.crawler.ledger.operations import release_waiting_links
-
-            release_waiting_links(tx)
+        results = self._dispatcher.run(tx, ops, iter(self._follow_links(tx, list_follows(ops))))
+        if self._link_follower is None and any(event.kind == CRAWL_KIND for event in tx.events):
+            raise ConfigurationError(_NO_CRAWLER)  # a page that completed without its links would end the crawl early
+        for application in self._hooks:
+            application.before_commit(tx)
         tx.write()
         tx.hosts.finish()
         starts_segment = self._is_segment_due(tx, before)
@@ -346,10 +225,10 @@ class LedgerCore:
         prepared, self._prepared = self._prepared, []
         if not follows:
             return []
-        from rendezvous.apps.crawler.ledger.frontier.pages import prepare_pages
-        from rendezvous.apps.crawler.ledger.operations import visit_pages
-
-        return visit_pages(tx, prepared + prepare_pages(tx.db, follows[len(prepared) :]))
+        if self._link_follower is None:
+            raise ConfigurationError(_NO_CRAWLER)
+        prepared += self._link_follower.prepare(tx.db, follows[len(prepared) :])
+        return self._link_follower.follow(tx, prepared)
 
     def _check_history(self, tx: Transaction) -> timeline.Mark:
         """Start a recovery if the ledger was restored or went back. Return the mark that it had before."""
@@ -387,29 +266,6 @@ def list_follows(group: Sequence[Op]) -> list[ops.Follow]:
         elif isinstance(op, ops.ProcessPoll):
             follows += [item.follow for item in op.done if item.follow]
     return follows
-
-
-def _dispatch(tx: Transaction, group: Sequence[Op], originals: Iterator[TaskId | None]) -> list[Any]:
-    """Run the operations by type, and return their results in order. ``originals`` has those of ``list_follows``."""
-    results: list[Any] = [None] * len(group)
-    by_kind: dict[Any, dict[int, Op]] = {}
-    for index, op in enumerate(group):
-        if isinstance(op, ops.Follow):
-            results[index] = next(originals)
-        elif isinstance(op, ops.ProcessPoll):
-            done = (replace(item, follow=None, same_as=next(originals)) if item.follow else item for item in op.done)
-            by_kind.setdefault(type(op), {})[index] = replace(op, done=tuple(done))
-        else:
-            name = type(op).__name__
-            by_kind.setdefault(name if name in HANDLERS else type(op), {})[index] = op
-    tx.write()
-    for kind in sorted(by_kind, key=lambda kind: _ORDER.get(kind, -1)):
-        handler, batch = HANDLERS.get(kind) or load_money().OPERATIONS[kind], by_kind[kind]
-        outcomes = handler(tx, [*batch.values()]) if kind in _BATCHED else [handler(tx, op) for op in batch.values()]
-        for position, outcome in zip(batch, outcomes, strict=True):
-            results[position] = outcome
-        tx.write()
-    return results
 
 
 def weight_of(op: Op) -> int:

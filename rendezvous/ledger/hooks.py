@@ -71,3 +71,7 @@ class LedgerHooks:
 
     def before_commit(self, tx: Transaction) -> None:
         """React to ``tx.events``, which has the transitions of all the group's operations."""
+
+
+def find_link_follower(hooks: Iterable[LedgerHooks]) -> LinkFollower[Any] | None:
+    return next((each.link_follower for each in hooks if each.link_follower is not None), None)

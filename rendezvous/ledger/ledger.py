@@ -37,7 +37,7 @@ from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.db.sqlite import BUSY_TIMEOUT_MS
 from rendezvous.ledger.disk import LedgerDisk
 from rendezvous.ledger.histogram import COMMIT_BOUNDS_S, Histogram
-from rendezvous.ledger.hooks import LedgerHooks
+from rendezvous.ledger.hooks import LedgerHooks, find_link_follower
 from rendezvous.ledger.jobs.deletion import DeleteJob, FinishDeletion, PurgeJob
 from rendezvous.ledger.models.base import Answer, Operation
 from rendezvous.ledger.models.ops import (
@@ -60,7 +60,7 @@ from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.state.hosts import apply_default_rate_limit
 from rendezvous.ledger.state.shared_rate_limit import SharedRateLimiter
 from rendezvous.ledger.timeline import Mark
-from swarm.errors import ClosedError, LedgerUnavailable
+from swarm.errors import ClosedError, ConfigurationError, LedgerUnavailable
 from swarm.model import Status
 
 if TYPE_CHECKING:
@@ -218,7 +218,7 @@ class Ledger:
     def call_together(
         self, first: Operation[Answer], second: Operation[T]
     ) -> tuple[asyncio.Future[Answer], asyncio.Future[T]]:
-        """Apply two operations like ``call``, in one commit. Their order is that of ``core.HANDLERS``."""
+        """Apply two operations like ``call``, in one commit. ``Dispatcher`` decides their order."""
         first_future, second_future = self._put(first, second)
         return first_future, second_future
 
@@ -561,7 +561,8 @@ async def open_ledger(
 
     Raises:
         LedgerUnavailable: the database can't be opened or written. There is no fallback.
-        ConfigurationError: the location is invalid, or the ledger has another version's schema.
+        ConfigurationError: the location is invalid, the ledger has another version's schema, or it has crawls and
+            no application follows links.
     """
     settings = settings or LedgerSettings()
     engine = open_plain_engine(location, busy_timeout_ms=busy_timeout_ms)
@@ -577,6 +578,11 @@ async def open_ledger(
             await asyncio.to_thread(migrate, engine, data=data)
             await asyncio.to_thread(apply_default_rate_limit, engine, settings)
         reader = LedgerReader(reading, settings=settings)
+        if find_link_follower(hooks) is None and await asyncio.to_thread(reader.has_crawls):
+            raise ConfigurationError(
+                "this ledger contains crawls, but the root runs without the crawler",
+                hint="run it with the crawler; no crawl was changed",
+            )
         timekeeper = None
         if clock is None:
             wall = await asyncio.to_thread(database_time, shared) if shared else None

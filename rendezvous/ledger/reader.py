@@ -31,8 +31,9 @@ from rendezvous.ledger.readers.workers import WorkerReader
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.space import SpaceReader
 from rendezvous.ledger.state.hosts import bucket_of
+from rendezvous.ledger.state.read_only import read_only_transaction
 from rendezvous.ledger.state.storage_limits import StorageReader
-from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition, read_only_transaction
+from rendezvous.ledger.tasks.explain import Competition, explain_refusals, find_competition
 from swarm.model import Refusal, TaskId
 
 if TYPE_CHECKING:

@@ -6,19 +6,20 @@ from the transaction.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from rendezvous.apps.crawler.ledger.request_options import delete_finished_secrets
-from rendezvous.apps.functions.ledger.code_senders import fail_denied_tasks
 from rendezvous.ledger.admin import unpark
 from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.db.counters import TERM
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.policy.affinity import SESSION_IDLE_S
 from rendezvous.ledger.policy.faults import SCOPE_SEPARATOR
 from rendezvous.ledger.policy.leases import MAX_SAMPLES, REARM_S, RESTORED_REARM_S
 from rendezvous.ledger.policy.spot_checks import WINDOW_S
 from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
+from rendezvous.ledger.state.request_options import delete_finished_secrets
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import expire, expire_lease, reconsider_passed_over
 from rendezvous.ledger.tasks.renewals import restart_call_leases
@@ -75,8 +76,6 @@ PURGE_FAILED_SPOT_CHECKS: Final = Sql("DELETE FROM refutations WHERE at < :befor
 PURGE_COMPARISONS: Final = Sql("DELETE FROM comparisons WHERE at < :before")
 PURGE_SESSIONS: Final = Sql("DELETE FROM contexts WHERE kind = 'session' AND used_at < :before")
 
-INCREMENTAL_CRAWL: Final = Sql("SELECT job FROM crawls WHERE asked_to IS NOT NULL LIMIT 1")
-
 #: Decays old samples, so that lease durations adapt when a site slows down.
 HALVE_DURATIONS: Final = Sql("""
     UPDATE durations SET samples = samples / 2
@@ -91,7 +90,7 @@ ADD_TO_VERSION: Final = Sql("""
 """)
 
 
-def sweep(tx: Transaction, *, reaps: bool = True) -> float:
+def sweep(tx: Transaction, hooks: Sequence[LedgerHooks], *, reaps: bool = True) -> float:
     """Process one batch of the work that is due. Expired leases are reaped only if ``reaps`` is set.
 
     Returns:
@@ -114,13 +113,11 @@ def sweep(tx: Transaction, *, reaps: bool = True) -> float:
         reconsider_passed_over(tx, row)
         tx.hosts.place_now(row)
     has_more = unpark(tx)
-    has_more |= fail_denied_tasks(tx)
     tx.write()
-    delete_finished_secrets(tx)  # before the next step adds tasks that the job counts don't include yet
-    if tx.db.rows(INCREMENTAL_CRAWL):
-        from rendezvous.apps.crawler.ledger.operations import revisit_previous_pages
-
-        has_more = revisit_previous_pages(tx) or has_more
+    delete_finished_secrets(tx)  # before the applications add tasks that the job counts don't include yet
+    for application in hooks:
+        has_more |= application.sweep(tx)
+        tx.write()
     confirmed = confirmed_time(tx)
     for statement, retention_s in (
         (PURGE_IDEMPOTENCY, tx.settings.idempotency_keep_s),

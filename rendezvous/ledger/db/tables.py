@@ -288,7 +288,7 @@ crawl_patterns = Table(
     sqlite_with_rowid=False,
 )
 
-#: Per-job request options, which may contain secrets (``tasks.request_options``).
+#: Per-job request options, which may contain secrets (``state.request_options``).
 job_requests = Table(
     "job_requests",
     metadata,

@@ -14,7 +14,6 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.apps.crawler.ledger.request_options import decrypt, encrypt
 from rendezvous.ledger.cluster.timekeeper import confirmed_time
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.jobs import deliveries
@@ -22,6 +21,7 @@ from rendezvous.ledger.models.base import Operation, Value
 from rendezvous.ledger.models.ops import Submit, SubmitResult
 from rendezvous.ledger.policy.schedules import Step, Timing, due_after, next_step
 from rendezvous.ledger.state.audit_log import log_action
+from rendezvous.ledger.state.request_options import decrypt, encrypt
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id, stored_responses, submit
 from swarm.model import JobId, Refusal, RefusalCode

@@ -1,4 +1,4 @@
-"""Payment accounting. The ledger loads this package on demand and calls it through ``ledger.state.hooks``.
+"""Payment accounting. The ledger loads this package on demand and calls it through ``ledger.state.money``.
 
 It may import the ledger and ``policy``, but not ``chain`` or crawler code.
 

@@ -12,7 +12,7 @@ from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.money.headroom import ALL_LIMITS, WAITING, Cost, Need, decode_limits, load_costs
 from rendezvous.ledger.money.ops import Limit, TaskCosts
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.tasks.explain import read_only_transaction
+from rendezvous.ledger.state.read_only import read_only_transaction
 from swarm.model import Address, Wei
 
 

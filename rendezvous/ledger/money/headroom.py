@@ -23,9 +23,9 @@ from rendezvous.ledger.money.fundings import PAYEE, task_key
 from rendezvous.ledger.money.gas import GWEI, describe_spending
 from rendezvous.ledger.money.ops import Hold, Limit, LimitsSet, TaskCosts
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.read_only import read_only_transaction
 from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.explain import read_only_transaction
 from swarm.eth.amounts import format_eth, show_wei
 from swarm.model import Address, JobId, Wei
 from swarm.system.text.shell import quote

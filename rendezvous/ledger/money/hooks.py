@@ -36,7 +36,7 @@ from rendezvous.ledger.money.recovery import events, report
 from rendezvous.ledger.money.recovery.payments import Payments
 from rendezvous.ledger.money.recovery.rows import list_missing, load_payment
 from rendezvous.ledger.money.reset import MoveOpenRewards, move_open_rewards
-from rendezvous.ledger.state.hooks import PaidTransition
+from rendezvous.ledger.state.money import PaidTransition
 from rendezvous.ledger.state.rules import HAS_SPENDING_LIMITS, RECOVERIES
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import TERMINAL, Address, Cid, JobId, Refusal, RefusalCode, Status, TaskId, Wei
@@ -93,7 +93,7 @@ PAY_HELD: Final = Sql("""
 
 
 class Hooks:
-    """The payment hooks for one transaction. See ``rendezvous.ledger.state.hooks.Money``."""
+    """The payment hooks for one transaction. See ``rendezvous.ledger.state.money.Money``."""
 
     def __init__(self, tx: Transaction) -> None:
         self._tx: Final = tx

@@ -32,8 +32,8 @@ from rendezvous.ledger.money.ops import (
 from rendezvous.ledger.money.recovery.report import Report, build_report
 from rendezvous.ledger.recovery import RecoveryState, load_state
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.read_only import read_only_transaction
 from rendezvous.ledger.state.transaction import Transaction as LedgerTransaction
-from rendezvous.ledger.tasks.explain import read_only_transaction
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT
 from swarm.model import Address, Cid, TaskId, Wei
 from swarm.wire import MAX_VOUCHER_TASKS

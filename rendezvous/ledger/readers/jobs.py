@@ -113,6 +113,9 @@ class JobReader(LazyRunReader):
         """
         return self._database.row(sql) is not None
 
+    def has_crawls(self) -> bool:
+        return self._database.row("SELECT 1 FROM crawls LIMIT 1") is not None
+
     def has_trusted_only_jobs(self) -> bool:
         return self._database.row("SELECT 1 FROM jobs WHERE is_trusted_only = 1 LIMIT 1") is not None
 

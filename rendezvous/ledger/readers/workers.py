@@ -15,10 +15,11 @@ from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LeaseRef, SeenWorker
 from rendezvous.ledger.models.rows import decode_losses, decode_requirements
 from rendezvous.ledger.models.views import seen_worker
+from rendezvous.ledger.payments import open_money
 from rendezvous.ledger.policy.spot_checks import WINDOW_S, Sighting
 from rendezvous.ledger.settings import LedgerSettings
+from rendezvous.ledger.state.read_only import read_only_transaction
 from rendezvous.ledger.suspension import is_key_suspended
-from rendezvous.ledger.tasks.explain import read_only_transaction
 from rendezvous.ledger.trust import TrustedInvite
 from swarm.model import Address, JobId, Reason, Role, Settle, TaskId
 from swarm.wire import Requires, SigningKey, decode
@@ -284,7 +285,7 @@ class WorkerReader(Reader):
         rows = [row for row in rows if _can_pay_again(row) and not decode_requirements(row.key).prepaid]
         refetchable = {row.seq for row in rows}
         if paid := [row.seq for row in rows if row.reward_wei != "0"]:
-            tx = read_only_transaction(self._database, settings=self._settings, now=0.0)
+            tx = read_only_transaction(self._database, settings=self._settings, now=0.0, open_money=open_money)
             refetchable -= {task.seq for task in tx.tasks(paid) if not tx.money.can_afford_rerun(task)}
         return refetchable
 

@@ -11,9 +11,8 @@ import functools
 import random
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from importlib import import_module
 from operator import attrgetter
-from typing import Any, Final, Protocol, cast
+from typing import Any, Final
 
 import orjson
 
@@ -25,10 +24,10 @@ from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.models.views import actor_name
 from rendezvous.ledger.policy import leases
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.hooks import Money, PaidTransition
 from rendezvous.ledger.state.hosts import Hosts
 from rendezvous.ledger.state.job_queues import DAY_S, JobQueues
 from rendezvous.ledger.state.live_workers import LiveWorkers
+from rendezvous.ledger.state.money import Money, PaidTransition
 from rendezvous.ledger.state.rules import RuleCache
 from rendezvous.ledger.state.shared_rate_limit import Tokens
 from swarm.errors import SwarmError
@@ -172,26 +171,15 @@ _ADD_TO_CREDIT: Final = Sql("""
 DURATIONS: Final = Sql("SELECT bucket, samples FROM durations WHERE kind = :kind")
 
 
-class MoneyPackage(Protocol):
-    """The interface of ``rendezvous.ledger.money.hooks``."""
-
-    #: The handlers of the payment operations.
-    OPERATIONS: Mapping[type, Callable[[Transaction, Any], Any]]
-    #: Creates a transaction's hooks on first use.
-    Hooks: Callable[[Transaction], Money]
-
-
-def load_money() -> MoneyPackage:
-    """Import the payment package on demand."""
-    return cast(MoneyPackage, import_module("rendezvous.ledger.money.hooks"))
-
-
 class IllegalTransition(SwarmError):
     """A transition that is not in ``swarm.model.TRANSITIONS``. This indicates a bug in the ledger."""
 
 
 class Transaction:
     """One write transaction.
+
+    Args:
+        open_money: creates ``money`` on first use. None for a query that does not use it.
 
     Attributes:
         db: the connection.
@@ -216,6 +204,7 @@ class Transaction:
         settings: LedgerSettings,
         rng: random.Random,
         now: float,
+        open_money: Callable[[Transaction], Money] | None,
         tokens: Tokens | None = None,
     ) -> None:
         self.db: Final = db
@@ -239,6 +228,7 @@ class Transaction:
         self._unwritten: dict[int, tuple[TaskRow, Sql, int]] = {}
         #: Transitions of tasks with a reward, and the payment hooks, which are loaded on first use.
         self._paid_transitions: list[PaidTransition] = []
+        self._open_money: Final = open_money
         self._money: Money | None = None
         #: Unwritten ``events`` rows, grouped by their constant columns.
         self._history: Final[dict[tuple[Transition, Status | None, Status, Actor], list[tuple[Any, ...]]]] = {}
@@ -468,7 +458,8 @@ class Transaction:
     def money(self) -> Money:
         """The payment hooks for this transaction."""
         if self._money is None:
-            self._money = load_money().Hooks(self)
+            assert self._open_money is not None
+            self._money = self._open_money(self)
         return self._money
 
     # ── counters ──────────────────────────────────────────────────────────────────────────────────────────────────

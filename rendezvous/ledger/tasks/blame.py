@@ -18,7 +18,6 @@ from typing import Any, Final
 import orjson
 from msgspec.structs import replace
 
-from rendezvous.apps.crawler.ledger.request_options import request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
@@ -28,6 +27,7 @@ from rendezvous.ledger.policy.quarantine import start_quarantine
 from rendezvous.ledger.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.live_workers import declines
+from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import HAS_NO_PAGE, release_task, restore_rank

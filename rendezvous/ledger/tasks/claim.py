@@ -14,8 +14,8 @@ from typing import Final
 import attrs
 from msgspec.structs import replace
 
-from rendezvous.apps.crawler.ledger.cookies import attach_secrets
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.models.ops import Assign, Assigned, Granted, PollResult, ProcessPoll, TaskOutcome
 from rendezvous.ledger.models.rows import TaskRow, task_body
 from rendezvous.ledger.policy.leases import MIN_LEASE_S
@@ -220,11 +220,11 @@ def _fail_if_ungrantable(tx: Transaction, row: TaskRow) -> bool:
     return fail_if_denied(tx, row)
 
 
-def build_poll_result(tx: Transaction, poll: PollState) -> PollResult:
+def build_poll_result(tx: Transaction, poll: PollState, hooks: Sequence[LedgerHooks]) -> PollResult:
     """Build the result of a poll, after its whole transaction has been written."""
     return PollResult(
         ended=_attach_ious(tx, poll),
-        granted=_build_grants(tx, poll),
+        granted=_build_grants(tx, poll, hooks),
         renewed=tuple(poll.renewed),
         lost=tuple(poll.lost),
         cancelled=tuple(poll.cancelled),
@@ -254,12 +254,14 @@ def _attach_ious(tx: Transaction, poll: PollState) -> tuple[TaskOutcome, ...]:
     )
 
 
-def _build_grants(tx: Transaction, poll: PollState) -> tuple[Granted, ...]:
+def _build_grants(tx: Transaction, poll: PollState, hooks: Sequence[LedgerHooks]) -> tuple[Granted, ...]:
     """Build as many grants as fit in a response. The others are resent like grants that were lost in transit."""
     grants: list[Granted] = []
     body_bytes = 0
     for row, body, lease_s, again in poll.granted:
         task = _build_task_body(tx, row, body)
+        for application in hooks:
+            task = application.extend_grant(tx, row, task)
         if is_divided(row.requirements, poll.op.facts):
             holding = tx.job_queues.get_holdings(poll.worker.n).get((row.job, True))
             task = replace(task, job_cores=max(1, holding.cores) if holding else None)
@@ -298,10 +300,10 @@ def _build_task_body(tx: Transaction, row: TaskRow, body: str) -> TaskBody:
         task = replace(task, requester=row.owner)
     if row.requirements.requires.trusted:
         task = replace(task, is_private=True)
-    return attach_secrets(tx, row, task)
+    return task
 
 
-def assign(tx: Transaction, op: Assign) -> tuple[Assigned, ...]:
+def assign(tx: Transaction, op: Assign, hooks: Sequence[LedgerHooks]) -> tuple[Assigned, ...]:
     """Push ready tasks to workers, each task to the worker with the lowest load relative to its slots.
 
     Held tasks are counted in the ledger, because the API server's numbers may be out of date.
@@ -341,4 +343,6 @@ def assign(tx: Transaction, op: Assign) -> tuple[Assigned, ...]:
         if free_slots[index] > 0:
             heapq.heappush(by_load, (load + 1 / op.workers[index].slots, index))
     _issue_leases(tx, picks)
-    return tuple(Assigned(worker=poll.op.worker, granted=_build_grants(tx, poll)) for poll in polls if poll.granted)
+    return tuple(
+        Assigned(worker=poll.op.worker, granted=_build_grants(tx, poll, hooks)) for poll in polls if poll.granted
+    )

@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-import random
-from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, cast
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
 
 from rendezvous.ledger.db.reading import ReadingDatabase
-from rendezvous.ledger.db.writer import Sql, Writer
+from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import ProcessPoll
 from rendezvous.ledger.models.rows import decode_requirements
+from rendezvous.ledger.payments import open_money
 from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.ledger.settings import LedgerSettings
-from rendezvous.ledger.state.live_workers import LiveWorkers
+from rendezvous.ledger.state.read_only import read_only_transaction
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import READY_REQUIREMENTS, ReadyTasks
 from swarm.model import Refusal, TaskId
 
-COUNTERS: Final = Sql("SELECT name, value FROM counters")
 #: Counting stops here, because a job may have millions of waiting tasks.
 MAX_COUNTED: Final = 10_000
 _EARLIER_TASKS: Final = Sql("""
@@ -48,32 +47,6 @@ class Competition(NamedTuple):
     requesters: int
 
 
-class _ReadOnlyWriter:
-    """A stand-in for ``Writer`` that runs queries and discards writes."""
-
-    has_server = False
-
-    def __init__(self, database: ReadingDatabase) -> None:
-        self.rows: Final = database.select
-
-    def send_query(self, statement: Sql, **values: Any) -> Callable[[], Sequence[Any]]:
-        rows = self.rows(statement, **values)
-        return lambda: rows
-
-    def each(self, statement: Sql, batch: Sequence[dict[str, Any]]) -> list[Sequence[Any]]:
-        return [self.rows(statement, **values) for values in batch]
-
-    def write(self, statement: Sql, batch: Sequence[dict[str, Any]]) -> None:
-        pass
-
-
-def read_only_transaction(database: ReadingDatabase, *, settings: LedgerSettings, now: float) -> Transaction:
-    """Return a transaction that sees the current ledger, has no live workers, and changes nothing."""
-    counters = dict(map(tuple, database.select(COUNTERS)))
-    db, rng = cast(Writer, _ReadOnlyWriter(database)), random.Random()  # noqa: S311 -- only used for jitter
-    return Transaction(db, counters, LiveWorkers(settings.tier_shares), settings=settings, rng=rng, now=now)
-
-
 def explain_refusals(
     database: ReadingDatabase,
     task: TaskId,
@@ -83,7 +56,7 @@ def explain_refusals(
     now: float,
 ) -> list[tuple[WorkerRef, Refusal | None]]:
     """Return each worker with the reason why it may not have the task, or None if it may."""
-    tx = read_only_transaction(database, settings=settings, now=now)
+    tx = read_only_transaction(database, settings=settings, now=now, open_money=open_money)
     row = tx.tasks_by_id([task]).get(task)
     if row is None or not workers:
         return []

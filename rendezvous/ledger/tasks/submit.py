@@ -18,7 +18,6 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.apps.crawler.ledger.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.models.rows import TaskRow, decode_requirements, encode_body, encode_requirements
@@ -27,6 +26,7 @@ from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.order import rank
 from rendezvous.ledger.policy.resources import read_resources
+from rendezvous.ledger.state.request_options import SAVE_REQUEST, build_request_row
 from rendezvous.ledger.state.storage_limits import check_room, measure_task
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.batches import record_batch

@@ -19,7 +19,7 @@ from typing import Final
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
-from rendezvous.apps.crawler.ledger.request_options import HoldsProxy
+from rendezvous.apps.crawler.ledger.proxies import HoldsProxy
 from swarm.errors import MalformedInput
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.system.net.urls import canonical, host_of, origin_of

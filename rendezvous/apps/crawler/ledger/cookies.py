@@ -16,10 +16,10 @@ import attrs
 import msgspec
 import structlog
 
-from rendezvous.apps.crawler.ledger.request_options import COOKIE_WRITES, decrypt, encrypt, request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.models.rows import TaskRow, task_body
+from rendezvous.ledger.state.request_options import COOKIE_WRITES, decrypt, encrypt, request_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import check_lease, not_found
 from swarm.apps.crawler.web.cookie_rules import identify, list_shared_domains, to_stored_host

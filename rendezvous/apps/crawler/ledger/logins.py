@@ -12,10 +12,10 @@ import attrs
 from msgspec.structs import replace
 
 from rendezvous.apps.crawler.ledger.cookies import Jar, LoginState, open_jar
-from rendezvous.apps.crawler.ledger.request_options import request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value, WorkerRef
 from rendezvous.ledger.policy.rate_limit import opens_at
+from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.apps.crawler.web.cookie_rules import identify
 from swarm.content.login import LOGIN_REQUIRED, SESSION_LOST

@@ -18,11 +18,11 @@ from rendezvous.apps.crawler.ledger.frontier.guards import Trail
 from rendezvous.apps.crawler.ledger.frontier.pages import Page, read_origins
 from rendezvous.apps.crawler.ledger.frontier.queue import BATCH_SIZE, Frontier, Link
 from rendezvous.apps.crawler.ledger.frontier.visit import Visit
-from rendezvous.apps.crawler.ledger.request_options import request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import UNFOLLOWED, ChangeRules
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.models.views import unpack
+from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.blame import awaits_opinion
 from rendezvous.ledger.tasks.submit import jobs_by_id

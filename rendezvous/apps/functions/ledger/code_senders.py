@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from rendezvous.ledger.accounts import withdraw_code_permission
 from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.db.counters import HAS_DENIED_CODE
 from rendezvous.ledger.db.writer import Sql
@@ -23,7 +24,6 @@ from swarm.model import Refusal
 from swarm.wire.tasks import NO_HOST
 
 _INSERT: Final = Sql("INSERT INTO code_senders (owner) VALUES (:owner) ON CONFLICT DO NOTHING")
-_DELETE: Final = Sql("DELETE FROM code_senders WHERE owner = :owner")
 _QUEUES: Final = Sql("""
     SELECT lanes.n, demands.key FROM hosts JOIN lanes ON lanes.host = hosts.n JOIN demands ON demands.n = lanes.demand
     WHERE hosts.host = :host AND task_count > 0
@@ -65,12 +65,7 @@ def allow_code(tx: Transaction, op: AllowCode) -> Refusal | None:
 
 
 def deny_code(tx: Transaction, op: DenyCode) -> bool:
-    if not tx.db.run(_DELETE, owner=op.owner):
-        return False
-    tx.rule_cache.clear_code_senders()
-    tx.set_counter(HAS_DENIED_CODE, 1)
-    log_action(tx, who=op.who, action="denied code", subject=op.owner, why=op.why)
-    return True
+    return withdraw_code_permission(tx, op.owner, who=op.who, why=op.why)
 
 
 def fail_denied_tasks(tx: Transaction) -> bool:

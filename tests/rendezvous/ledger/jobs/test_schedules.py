@@ -10,7 +10,6 @@ import pytest
 import uuid_utils
 
 from harness.ledger import ALICE, World, check_consistency, new_task
-from rendezvous.apps.crawler.ledger.request_options import SECRET_RETENTION_S
 from rendezvous.ledger.jobs.schedules import (
     AddSchedule,
     ChangeSchedule,
@@ -23,6 +22,7 @@ from rendezvous.ledger.jobs.schedules import (
 from rendezvous.ledger.models.admin_ops import PutKey, Revoke
 from rendezvous.ledger.models.ops import LeaseRef, Submit
 from rendezvous.ledger.policy.schedules import Timing
+from rendezvous.ledger.state.request_options import SECRET_RETENTION_S
 from swarm.model import Refusal, RefusalCode, Role
 from swarm.protocol.schedules import AfterDowntime, Overlap, RunView, ScheduleView
 from swarm.wire import REQUEST_DIGEST_KEY, NewTask, RequestOptions, Submission, encode

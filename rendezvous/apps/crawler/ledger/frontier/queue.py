@@ -18,10 +18,10 @@ from rendezvous.apps.crawler.ledger.frontier.deduplication import DuplicateFilte
 from rendezvous.apps.crawler.ledger.frontier.guards import Trail, type_quota
 from rendezvous.apps.crawler.ledger.frontier.pages import Origin
 from rendezvous.apps.crawler.ledger.frontier.quotas import terms_of
-from rendezvous.apps.crawler.ledger.request_options import request_of
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import PreparedTask
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.rules import RECOVERIES
 from swarm.apps.crawler.extract.actions import is_action_url, is_logout_url
 from swarm.apps.crawler.extract.pdf import wants_pdf

@@ -9,8 +9,8 @@ import pytest
 
 from harness.ledger import ALICE, BOB, World, new_task
 from rendezvous.apps.crawler.ledger.cookies import MAX_BYTES, SaveCookies
-from rendezvous.apps.crawler.ledger.request_options import SECRET_RETENTION_S
 from rendezvous.ledger.models.ops import LeaseRef
+from rendezvous.ledger.state.request_options import SECRET_RETENTION_S
 from swarm.model import RefusalCode
 from swarm.wire import REQUEST_DIGEST_KEY, Cookie
 

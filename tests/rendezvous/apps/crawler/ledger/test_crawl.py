@@ -14,8 +14,8 @@ from harness.ledger import ALICE, NOOP, World, check_consistency, new_task
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.apps.crawler.ledger.frontier.quotas import Quota
 from rendezvous.apps.crawler.ledger.operations import KIND
-from rendezvous.apps.crawler.ledger.request_options import SECRET_RETENTION_S
 from rendezvous.ledger.models.ops import ArchiveTasks, Cancel, ChangeRules, Follow, LeaseRef, Submit, Sweep
+from rendezvous.ledger.state.request_options import SECRET_RETENTION_S
 from swarm.apps.crawler.extract.html_tree import HtmlPage
 from swarm.apps.crawler.extract.links import extract_links
 from swarm.content.outlinks import Fingerprint

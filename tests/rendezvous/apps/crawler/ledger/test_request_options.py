@@ -9,9 +9,10 @@ import pytest
 import uuid_utils
 
 from harness.ledger import ALICE, World, check_consistency, new_task
-from rendezvous.apps.crawler.ledger.request_options import SECRET_RETENTION_S, HoldsProxy
+from rendezvous.apps.crawler.ledger.proxies import HoldsProxy
 from rendezvous.apps.crawler.quality.field_guard import CATCH_UP_TIMEOUT_S, POLL_S
 from rendezvous.ledger.models.ops import LeaseRef, Submit
+from rendezvous.ledger.state.request_options import SECRET_RETENTION_S
 from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions, TaskBody
 
 PROXY = "http://proxy.example"

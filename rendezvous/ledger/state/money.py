@@ -1,9 +1,4 @@
-"""The hooks through which the ledger calls the payment package.
-
-The package is imported on demand, when a task has a reward, a job has a budget or a caller queries payments. An unpaid
-swarm never loads it. It is imported by name, like a database driver, so that every program that opens a ledger with
-payments keeps the accounts correct.
-"""
+"""The hooks through which the ledger calls the payment package. ``ledger.payments`` creates them."""
 
 from __future__ import annotations
 

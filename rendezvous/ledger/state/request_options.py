@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.wire import REQUEST_DIGEST_KEY, RequestOptions
 
@@ -54,25 +53,6 @@ DELETE_REQUESTS, _DELETE_COOKIES = (
 _ANY_COOKIES: Final = Sql("SELECT 1 FROM job_cookies LIMIT 1")
 #: A counter that is 0 while no job has cookies, so that grants can skip the lookup.
 COOKIE_WRITES: Final = "cookie_writes"
-_HELD_REQUESTS: Final = Sql("""
-    SELECT options FROM job_requests WHERE job IN (SELECT job FROM tasks WHERE worker = :worker AND status = 'active')
-""")
-
-
-class HoldsProxy(Operation[bool], frozen=True, kw_only=True):
-    """A check that a worker holds a task of a job that uses this proxy. Only the writer can decrypt the options."""
-
-    worker: WorkerRef
-    proxy: str
-
-
-def holds_proxy(tx: Transaction, op: HoldsProxy) -> bool:
-    """Look for the proxy in the request options of the jobs that the worker is running."""
-    (worker,) = tx.workers([op.worker])
-    return any(
-        msgspec.json.decode(decrypt(tx, options), type=RequestOptions).proxy == op.proxy
-        for (options,) in tx.db.rows(_HELD_REQUESTS, worker=worker.n)
-    )
 
 
 def build_request_row(tx: Transaction, job: int, digest: str, options: str) -> tuple[int, str, str]:
