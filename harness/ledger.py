@@ -129,7 +129,7 @@ class World:
         if not self._exists():
             write_empty_ledger(self.path)
         self.core = LedgerCore(self.engine, hooks=LEDGER_HOOKS, rng=random.Random(7), settings=self.settings)
-        self.reader = LedgerReader(self.reading, settings=self.settings)
+        self.reader = LedgerReader(self.reading, hooks=LEDGER_HOOKS, settings=self.settings)
 
     @property
     def path(self) -> Path:

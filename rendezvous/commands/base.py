@@ -196,10 +196,11 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
 
 def read_ledger(settings: RootSettings, query: Callable[[LedgerReader], T]) -> T:
     """Run a query on the ledger."""
+    from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
     from rendezvous.ledger.reader import LedgerReader
 
     with open_ledger_engine(settings) as engine:
-        return query(LedgerReader(engine))
+        return query(LedgerReader(engine, hooks=LEDGER_HOOKS))
 
 
 def check_owner_name(name: str) -> None:

@@ -7,6 +7,7 @@ from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
 from rendezvous.apps.functions.api.calls import group_errors, list_worker_names
+from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
@@ -70,7 +71,7 @@ async def failed(server: ApiServer, request: PageRequest) -> Page:
 
     def load(reader: LedgerReader) -> dict[str, Any]:
         groups = reader.dead_letters()
-        calls = [call for group in groups[:MAX_CALL_REASONS] for call in reader.failed_calls(group.reason)]
+        calls = [call for group in groups[:MAX_CALL_REASONS] for call in CallReader(reader).failed_calls(group.reason)]
         errors = group_errors(reader, calls, names)
         is_cut = len(groups) > MAX_CALL_REASONS or any(group.tasks >= MAX_COUNT for group in groups)
         return {

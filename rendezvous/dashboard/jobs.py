@@ -11,7 +11,9 @@ from rendezvous.api.preparations import describe_preparations
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import find_job_stalls, read_funding_stall
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader
 from rendezvous.apps.functions.api.calls import list_worker_names, summarize_calls
+from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.dashboard.charts import build_job_chart
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
@@ -94,7 +96,7 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],
             "pause": pause,
             "spec": first[0].spec if first else {},
-            "fields": reader.fields(job_id) if first and first[0].spec.get("extract") else None,
+            "fields": FieldReader(reader).fields(job_id) if first and first[0].spec.get("extract") else None,
         }
 
     context = await server.ledger.read(load)
@@ -128,7 +130,7 @@ async def _load_calls(server: ApiServer, job: JobView) -> dict[str, Any]:
     cores = {id_of(one.ref): one.facts.resources.cores for one in server.fleet.all() if one.facts.resources}
 
     def load(reader: LedgerReader) -> dict[str, Any]:
-        attempts = reader.job_attempts(job, now=now)
+        attempts = CallReader(reader).job_attempts(job, now=now)
         summary = summarize_calls(reader, job, attempts, names)
         return {"summary": summary, "stream": build_task_stream(attempts.recent, summary.workers, cores)}
 

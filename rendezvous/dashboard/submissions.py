@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.ledger.reader import LedgerReader
 from swarm.client.jobs.limits import field_constraints
 from swarm.model import JobId
@@ -31,5 +32,5 @@ def read_submission(reader: LedgerReader, job: JobId) -> Submission | None:
         settle=view.settle,
         acceptance=view.acceptance,
         trusted_only=view.trusted_only,
-        **reader.crawl_settings(job),
+        **CrawlReader(reader).crawl_settings(job),
     )

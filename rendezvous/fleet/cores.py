@@ -6,9 +6,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from rendezvous.apps.functions.ledger.calls import ActiveCalls
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.readers.cores import ActiveCalls
 from swarm.content.calls import KIND_PREFIX
 
 

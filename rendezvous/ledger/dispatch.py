@@ -52,7 +52,7 @@ class Dispatcher:
         self._handlers = {**self._early, **self._late}
 
     def run(self, tx: Transaction, group: Sequence[Op], originals: Iterator[TaskId | None]) -> list[Any]:
-        """Apply a group, and return its results in order. ``originals`` has the results of its ``Follow`` operations."""
+        """Apply a group, and return its results in order. ``originals`` has those of its ``Follow`` operations."""
         results: list[Any] = [None] * len(group)
         by_kind: dict[type, dict[int, Op]] = {}
         for index, op in enumerate(group):

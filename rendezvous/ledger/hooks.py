@@ -1,24 +1,28 @@
 """The interface through which an application takes part in the ledger's transactions.
 
-Hooks run on the writer's thread, and what they write commits with the operation that caused it. A transaction may be
-rolled back and repeated, so a hook must change nothing except through ``tx``.
+Hooks that take ``tx`` run on the writer's thread, and what they write commits with the operation that caused it. A
+transaction may be rolled back and repeated, so a hook must change nothing except through ``tx``. The other hooks
+may run on any thread.
 
-The tables belong to the ledger, which migrates, backs up, exports and deletes their rows without any hook.
+The tables belong to the ledger, which migrates, backs up, exports and deletes their rows.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Writer
 from rendezvous.ledger.models.ops import Follow
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.model import TaskId
-from swarm.wire import TaskBody
+from swarm.model import JobId, TaskId
+from swarm.wire import CrawlView, TaskBody
 
-_Op = TypeVar("_Op")
+if TYPE_CHECKING:
+    from rendezvous.ledger.transfer.format import BulkRow
+
 _Page = TypeVar("_Page")
 
 #: Applies a group's operations of one type, and returns their results in order.
@@ -27,7 +31,7 @@ Handler = Callable[[Transaction, Sequence[Any]], Sequence[Any]]
 Handlers = Mapping[type, Handler]
 
 
-def one_by_one(handle: Callable[[Transaction, _Op], object]) -> Handler:
+def one_by_one(handle: Callable[[Transaction, Any], object]) -> Handler:
     """Make a handler from a function that applies a single operation."""
     return lambda tx, batch: [handle(tx, op) for op in batch]
 
@@ -71,6 +75,28 @@ class LedgerHooks:
 
     def before_commit(self, tx: Transaction) -> None:
         """React to ``tx.events``, which has the transitions of all the group's operations."""
+
+    def extend_crawl_view(self, reader: Reader, job: int, view: CrawlView) -> CrawlView:
+        """Return the view of a crawl as requesters should see it."""
+        return view
+
+    def is_baseline(self, reader: Reader, job: JobId) -> bool:
+        """Return True if the next run of this job would be compared with it. A schedule then keeps it."""
+        return False
+
+    def transfer_row(self, row: BulkRow) -> BulkRow:
+        """Return a row that is being exported or imported, without whatever is only valid in its own ledger.
+
+        Raises:
+            ValueError: the application's data in the row is damaged.
+        """
+        return row
+
+
+def transfer_row(hooks: Iterable[LedgerHooks], row: BulkRow) -> BulkRow:
+    for application in hooks:
+        row = application.transfer_row(row)
+    return row
 
 
 def find_link_follower(hooks: Iterable[LedgerHooks]) -> LinkFollower[Any] | None:

@@ -577,7 +577,7 @@ async def open_ledger(
         with _warn_if_slow(shared) if shared else contextlib.nullcontext():
             await asyncio.to_thread(migrate, engine, data=data)
             await asyncio.to_thread(apply_default_rate_limit, engine, settings)
-        reader = LedgerReader(reading, settings=settings)
+        reader = LedgerReader(reading, hooks=hooks, settings=settings)
         if find_link_follower(hooks) is None and await asyncio.to_thread(reader.has_crawls):
             raise ConfigurationError(
                 "this ledger contains crawls, but the root runs without the crawler",

@@ -10,10 +10,9 @@ import math
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from rendezvous.apps.crawler.ledger.robots import RobotsReader
-from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.ledger.credit import CreditReader
 from rendezvous.ledger.db.counters import TERM
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.jobs.inputs import InputReader
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.policy.eligibility import WorkerFacts
@@ -21,6 +20,7 @@ from rendezvous.ledger.policy.pauses import Pause, Scope
 from rendezvous.ledger.policy.rate_limit import FOREVER, compute_wait_s
 from rendezvous.ledger.readers.activity import ActivityReader
 from rendezvous.ledger.readers.completions import CompletionReader
+from rendezvous.ledger.readers.cores import CoreReader
 from rendezvous.ledger.readers.deletion import DeletionReader
 from rendezvous.ledger.readers.hosts import SiteReader
 from rendezvous.ledger.readers.replication import ReplicationReader
@@ -43,8 +43,8 @@ if TYPE_CHECKING:
 class LedgerReader(
     TaskReader,
     ActivityReader,
-    CallReader,
     CompletionReader,
+    CoreReader,
     CreditReader,
     DeletionReader,
     InputReader,
@@ -52,18 +52,23 @@ class LedgerReader(
     RuleReader,
     ReplicationReader,
     ResultReader,
-    RobotsReader,
     SiteReader,
     SpaceReader,
     StorageReader,
 ):
-    """All queries on a ledger.
+    """The core's queries on a ledger. An application adds its own with a ``ReaderExtension``.
 
     Each call borrows a pooled connection, and raises ``LedgerUnavailable`` if the database can't be read.
+
+    Args:
+        hooks: the applications' parts of the ledger. Views of crawls, deletions, exports and imports need them.
     """
 
-    def __init__(self, engine: LedgerEngine, *, settings: LedgerSettings | None = None) -> None:
+    def __init__(
+        self, engine: LedgerEngine, *, hooks: Sequence[LedgerHooks] = (), settings: LedgerSettings | None = None
+    ) -> None:
         super().__init__(engine)
+        self.hooks = hooks
         self._settings = settings or LedgerSettings()
 
     def refusals(

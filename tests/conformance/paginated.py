@@ -15,6 +15,7 @@ from uuid_utils import uuid7
 from harness.ledger import ALICE, CID, World, facts, new_task
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.apps.crawler.ledger.operations import KIND
+from rendezvous.apps.crawler.ledger.run_reader import RunReader
 from rendezvous.apps.crawler.links import _build_follows
 from rendezvous.ledger.models.ops import DoneItem, Granted, LeaseRef, Submit
 from swarm.apps.crawler.executors.crawl import Crawl
@@ -105,7 +106,7 @@ class Crawler:
                 self.world.advance(RETRY_S)
         view = self.world.reader.job(job)
         # The root's review of a finished job does this.
-        has_failed_page = self.world.reader.find_failed_page(self.world.value("SELECT max(n) FROM jobs"))
+        has_failed_page = RunReader(self.world.reader).find_failed_page(self.world.value("SELECT max(n) FROM jobs"))
         warnings = [FieldWarning(field=ROWS_LOST, message="a page failed", hint="")] if has_failed_page else []
         builder.job = replace(view, warnings=tuple(warnings))
         return Result(numbers, view, Verdict.of(builder.build()), set(losses))

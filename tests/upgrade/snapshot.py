@@ -12,6 +12,7 @@ import attrs
 import msgspec
 from sqlalchemy import text
 
+from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
@@ -71,7 +72,7 @@ def skip_downtime(location: str) -> None:
 def check(snapshot: Snapshot, location: str) -> None:
     """Assert that the ledger matches the snapshot exactly."""
     engine = open_reading_engine(location)
-    reader = LedgerReader(engine)
+    reader = LedgerReader(engine, hooks=LEDGER_HOOKS)
     try:
         _check_tasks(snapshot, reader)
         _check_sections(snapshot, reader)

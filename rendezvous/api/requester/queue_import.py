@@ -20,6 +20,7 @@ from msgspec.structs import replace
 
 from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, check_task_dedupe_ttl, prepare
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.hooks import LedgerHooks, transfer_row
 from rendezvous.ledger.models.ops import PreparedTask, Submit
 from rendezvous.ledger.policy.privacy import PUBLIC_STORE
 from rendezvous.ledger.transfer.format import InputRow, State
@@ -79,7 +80,7 @@ async def import_lines(
     lines = []
     for batch in batched(raw_lines.items(), TASKS_PER_SLICE):
         for number, raw in batch:
-            line = _parse_line(number, raw, owner)
+            line = _parse_line(number, raw, owner, server.ledger.reader.hooks)
             if isinstance(line, Refusal):
                 outcomes[number] = line
             else:
@@ -96,7 +97,7 @@ async def import_lines(
     return outcomes, {line.metadata.job for line in lines if line.metadata.job}, default_job
 
 
-def _parse_line(number: int, raw: bytes, owner: str) -> _Line | Refusal:
+def _parse_line(number: int, raw: bytes, owner: str, hooks: Sequence[LedgerHooks]) -> _Line | Refusal:
     try:
         metadata = decode(raw, _ExportMetadata) if raw.startswith(b"{") else _ExportMetadata()
         task = parse_task(raw).task
@@ -106,6 +107,12 @@ def _parse_line(number: int, raw: bytes, owner: str) -> _Line | Refusal:
         return Refusal(RefusalCode.UNSTORABLE_TEXT, unstorable)
     if error := _check_metadata(metadata):
         return Refusal(RefusalCode.BAD_REQUEST, error)
+    if metadata.state is not None and metadata.state.rows:
+        try:
+            rows = tuple(transfer_row(hooks, row) for row in metadata.state.rows)
+        except ValueError as exc:
+            return Refusal(RefusalCode.BAD_REQUEST, str(exc))
+        metadata = replace(metadata, state=replace(metadata.state, rows=rows))
     return _Line(number=number, task=task, owner=metadata.owner or owner, metadata=metadata)
 
 

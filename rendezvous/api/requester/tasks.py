@@ -17,7 +17,7 @@ from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.preparations import describe_preparations, find_preparation, list_preparations
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
-from rendezvous.apps.functions.ledger.calls import HeldCores
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
@@ -26,6 +26,7 @@ from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.pauses import check_paused, pauses_of
 from rendezvous.ledger.policy.privacy import TRUST_HINT
 from rendezvous.ledger.reader import LedgerReader
+from rendezvous.ledger.readers.cores import HeldCores
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
 from swarm.content.calls import CODE_KIND
@@ -514,7 +515,7 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
 async def address(server: ApiServer, call: Call) -> AddressView | Refusal:
     """Look up a URL in your most recent crawl that discovered it."""
     url, job_id, owner = call.queries["url"], call.queries["job"], call.identity.owner_filter
-    result = await server.ledger.read(lambda reader: reader.explain_url(url, owner, job_id))
+    result = await server.ledger.read(lambda reader: CrawlReader(reader).explain_url(url, owner, job_id))
     message = "you have no crawls, and URLs can only be looked up in a crawl"
     return result or (job_not_found(job_id) if job_id else Refusal(RefusalCode.NOT_FOUND, message))
 

@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.apps.crawler.ledger.frontier.pages import name_equivalents, read_final_url
 from rendezvous.apps.crawler.ledger.frontier.queue import SINCE
 from rendezvous.ledger.models.ops import Follow
@@ -31,7 +32,7 @@ class _Match(NamedTuple):
 
 def describe_earlier_urls(reader: LedgerReader, pages: Sequence[ComparedPage]) -> dict[TaskId, str]:
     """Return the detail of each task whose rows the baseline had under another URL."""
-    bodies = reader.read_bodies(page.report.task for page in pages)
+    bodies = CrawlReader(reader).read_bodies(page.report.task for page in pages)
     by_baseline: dict[JobId, dict[str, ComparedPage]] = defaultdict(dict)
     for page in pages:
         body = bodies.get(page.report.task, {})
@@ -41,7 +42,7 @@ def describe_earlier_urls(reader: LedgerReader, pages: Sequence[ComparedPage]) -
     for baseline, by_url in by_baseline.items():
         matches += _match_duplicates(reader, baseline, by_url)
         matches += _match_new_urls(reader, baseline, by_url)
-    earlier = reader.read_bodies(match.baseline_task for match in matches) if matches else {}
+    earlier = CrawlReader(reader).read_bodies(match.baseline_task for match in matches) if matches else {}
     return {
         match.task: match.prefix + earlier[match.baseline_task]["urls"][0]
         for match in matches
@@ -52,7 +53,7 @@ def describe_earlier_urls(reader: LedgerReader, pages: Sequence[ComparedPage]) -
 def _match_duplicates(reader: LedgerReader, baseline: JobId, pages: Mapping[str, ComparedPage]) -> Iterator[_Match]:
     """Find the pages that the baseline dropped as duplicates, whatever their content is now."""
     urls = [url for url, page in pages.items() if not page.is_new]
-    for url, previous in reader.pages_before(baseline, urls).items():
+    for url, previous in CrawlReader(reader).pages_before(baseline, urls).items():
         if previous.original is not None:
             yield _Match(pages[url].report.task, previous.original, SAME_PAGE_DETAIL)
 
@@ -67,7 +68,7 @@ def _match_new_urls(reader: LedgerReader, baseline: JobId, pages: Mapping[str, C
             prefixes[report.task] = names | dict.fromkeys(report.names[1:], SAME_TEXT_DETAIL)
     if not prefixes:
         return
-    holders = reader.find_holders(baseline, (name for names in prefixes.values() for name in names))
+    holders = CrawlReader(reader).find_holders(baseline, (name for names in prefixes.values() for name in names))
     for task, names in prefixes.items():
         if name := next((name for name in names if name in holders), None):
             yield _Match(task, holders[name], names[name])

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.apps.crawler.ledger.crawl_reader import PreviousPageRow
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader, PreviousPageRow
 from rendezvous.apps.crawler.ledger.frontier.queue import SINCE
 from rendezvous.apps.crawler.ledger.operations import KIND
 from rendezvous.apps.crawler.quality.baselines import Baselines
@@ -43,7 +43,10 @@ async def resolve_baseline(
     rules: CrawlRules, tasks: Sequence[PreparedTask], *, owner: str, ledger: Ledger, review: Review | None = None
 ) -> tuple[CrawlRules, tuple[PreparedTask, ...]] | Refusal:
     """Return the rules and first tasks of a new crawl with ``since`` resolved to the baseline's job."""
-    find_baseline = partial(LedgerReader.crawl_before, rules=rules, owner=owner)
+
+    def find_baseline(reader: LedgerReader) -> JobId | None:
+        return CrawlReader(reader).crawl_before(rules, owner=owner)
+
     job, reviewed = await ledger.read(find_baseline), None
     while review is not None and job is not None and job != reviewed:  # it may have finished a moment ago
         await review(job)
@@ -51,7 +54,7 @@ async def resolve_baseline(
     if job is None and rules.since != LAST:
         return Refusal(RefusalCode.NOT_FOUND, f"crawl {rules.since} not found, so it cannot be used as a baseline")
     since = job or LAST
-    pages = await ledger.read(partial(LedgerReader.pages_before, job=job, urls=rules.start)) if job else {}
+    pages = await ledger.read(lambda reader: CrawlReader(reader).pages_before(job, urls=rules.start)) if job else {}
     earlier = next((page.spec for page in pages.values()), {})
     compared = tuple(
         msgspec.structs.replace(task, spec={**_inherit_templates(task.spec, earlier), SINCE: since})
@@ -97,7 +100,7 @@ async def attach_baseline(
     urls = defaultdict(list)
     for grant in incremental:
         urls[str(grant.task.spec[SINCE])].append(grant.task.urls[0])
-    pages = {job: await ledger.read(partial(LedgerReader.pages_before, job=job, urls=urls[job])) for job in urls}
+    pages = await ledger.read(lambda reader: {job: CrawlReader(reader).pages_before(job, urls[job]) for job in urls})
     # A crawl can be retried after its baseline was deleted. Its pages are then not compared, instead of being "new".
     deleted = [
         job

@@ -24,6 +24,7 @@ import structlog
 from cachetools import LRUCache
 
 from rendezvous.api.metrics import Metrics
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.apps.crawler.refetches import cross_check, mark_misread
 from rendezvous.apps.functions.family import AWAITS_WORKERS, CallSampler
 from rendezvous.fleet.registry import Fleet
@@ -423,7 +424,9 @@ class SpotChecks:
 
     async def _is_from_baseline(self, outcome: UrlOutcome, baseline: str) -> bool:
         """Return whether a crawl had a page with the same rows. A page that is gone needs only to have been there."""
-        pages = await self._ledger.read(lambda reader: reader.pages_before(baseline, [outcome.url]), brief=True)
+        pages = await self._ledger.read(
+            lambda reader: CrawlReader(reader).pages_before(baseline, [outcome.url]), brief=True
+        )
         if outcome.url not in pages:
             return False
         earlier = (await load_manifest(self._store, pages[outcome.url].result)).outcomes

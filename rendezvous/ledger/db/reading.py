@@ -139,6 +139,13 @@ class Reader:
         return self._database.location
 
 
+class ReaderExtension:
+    """The base class of queries that the ledger's reader lacks, such as an application's. They share its database."""
+
+    def __init__(self, reader: Reader) -> None:
+        self._database: Final = reader._database
+
+
 def parse_cursor(cursor: str, count: int) -> list[int]:
     """Parse a pagination cursor that consists of ``count`` dot-separated integers.
 

@@ -372,7 +372,7 @@ job_fields = Table(
     Column("job", Number, primary_key=True, autoincrement=False),
     #: Shared by all runs of the same crawl. Empty until the first page has been analysed.
     Column("run", String, nullable=False),
-    #: ``rendezvous.apps.crawler.policy.field_counts.FieldCounts``, packed.
+    #: The crawler's ``FieldCounts``, packed.
     Column("counts", LargeBinary, nullable=False),
     #: ``pause`` if a warning pauses the job.
     Column("on_drop", String),

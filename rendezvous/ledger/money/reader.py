@@ -11,7 +11,7 @@ import attrs
 import msgspec
 
 from rendezvous.ledger.db.counters import RESTORED_FENCE
-from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.reading import Reader, ReaderExtension
 from rendezvous.ledger.models.admin_ops import AllowanceView
 from rendezvous.ledger.money.allowances import allowance_of
 from rendezvous.ledger.money.channels import ADOPTED, ChannelRow, padded
@@ -128,11 +128,8 @@ class VoucherPage:
     since_root: bytes = EMPTY_TASKS_ROOT
 
 
-class MoneyReader:
+class MoneyReader(ReaderExtension):
     """Payment queries that run on a ``LedgerReader``'s database."""
-
-    def __init__(self, reader: Reader) -> None:
-        self._database: Final = reader._database
 
     # ── outbox ────────────────────────────────────────────────────────────────────────────────────────────────────
 

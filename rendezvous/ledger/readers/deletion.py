@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-import attrs
-
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE
 from rendezvous.ledger.jobs.deletion import DeletedJob, DeleteJob
 from rendezvous.ledger.readers.schedules import ScheduleReader
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import MAX_INT, JobView
+from swarm.wire import JobView
 from swarm.wire.jobs import DeletedJobs
 
 #: The number of deleted jobs that can share one garbage collection.
@@ -60,15 +58,12 @@ class DeletionReader(ScheduleReader):
                 rules = submission.crawl if submission else None
                 is_named_baseline = rules is not None and rules.since == job.id
                 is_same_series = rules is not None and set(rules.start) == set(job.crawl.rules.start)
-            is_last_good_run = is_same_series and self._is_last_good_run(job.id)
+            is_last_good_run = is_same_series and any(
+                application.is_baseline(self, job.id) for application in self.hooks
+            )
             if schedule.last_run == job.id or is_named_baseline or is_last_good_run:
                 return str(schedule.name)
         return None
-
-    def _is_last_good_run(self, job: JobId) -> bool:
-        finished = self.find_finished_job(job)
-        baseline = finished and self.find_baseline(attrs.evolve(finished, n=MAX_INT))
-        return baseline is not None and baseline.id == job
 
     def _find_open_payment(self, job: JobId, *, now: float) -> str | None:
         """Return a task whose escrow is unsettled, or that was cancelled while its worker can still earn the reward."""

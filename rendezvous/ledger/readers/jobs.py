@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 import attrs
 import orjson
 
-from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
+from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, Reader, parse_cursor
+from rendezvous.ledger.hooks import LedgerHooks
 from rendezvous.ledger.policy.pauses import THE_IMPORT
 from rendezvous.ledger.readers.hosts import MAX_COUNT
-from rendezvous.ledger.readers.lazy import LazyRunReader
+from rendezvous.ledger.readers.job_parts import read_crawls, read_repairs, read_warnings
 from swarm.content.task_names import name_result
 from swarm.model import TERMINAL, JobId, Settle, Status, TaskId
 from swarm.system.text.forecast import Sample
@@ -66,8 +67,10 @@ def _name_task(task: TaskId, body: Mapping[str, Any]) -> str:
     return name_result(task, body["urls"], body.get("meta", {}))
 
 
-class JobReader(LazyRunReader):
+class JobReader(Reader):
     """The job queries of the ledger reader."""
+
+    hooks: Sequence[LedgerHooks]
 
     def job(self, job: JobId, owner: str | None = None) -> JobView | None:
         """Return a job, or None if it doesn't exist or belongs to another owner."""
@@ -212,7 +215,7 @@ class JobReader(LazyRunReader):
             revisiting[row.job] = row.asked_to is not None
             if row.status == Status.COMPLETED:
                 sizes[row.job] = row.result_bytes
-        crawls, warnings, repairs = self._read_crawler_state(job_numbers)
+        crawls, warnings, repairs = self._read_optional_parts(job_numbers)
         opted_out = self._count_opted_out([number for number in counts if Status.FAILED in counts[number]])
         # This query runs last, so that a job that was deleted in the meantime does not look empty.
         sql = """
@@ -253,8 +256,8 @@ class JobReader(LazyRunReader):
             if number in jobs
         }
 
-    def _read_crawler_state(self, jobs: list[int]) -> tuple[Mapping[int, Any], ...]:
-        """Return the crawls, warnings and repairs by job number. Load the crawler only if there are any."""
+    def _read_optional_parts(self, jobs: list[int]) -> tuple[Mapping[int, Any], ...]:
+        """Return the crawls, warnings and repairs by job number. Most jobs have none, which takes one query."""
         sql = """
             SELECT n FROM jobs WHERE n IN (SELECT value FROM json_each(:jobs)) AND (
                 EXISTS (SELECT 1 FROM crawls WHERE job = jobs.n)
@@ -263,7 +266,10 @@ class JobReader(LazyRunReader):
         """
         if not self._database.rows(sql, jobs=jobs):
             return {}, {}, {}
-        return self._crawls_of(jobs), self._warnings_of(jobs), self._repairs_of(jobs)
+        crawls = read_crawls(self._database, jobs)
+        for application in self.hooks:
+            crawls = {job: application.extend_crawl_view(self, job, view) for job, view in crawls.items()}
+        return crawls, read_warnings(self._database, jobs), read_repairs(self._database, jobs)
 
     def _count_opted_out(self, jobs: list[int]) -> dict[int, int]:
         sql = """

@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any
+
+import orjson
 
 from rendezvous.ledger.db.reading import MAX_PAGE_SIZE, parse_cursor
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.models.views import ledger_event, pack, result_view, task_view, unpack
-from rendezvous.ledger.readers.lazy import LazyRunReader
+from rendezvous.ledger.readers.repaired_results import RepairedResultReader
+from swarm.content.calls import CODE_KIND, name_function
 from swarm.model import TERMINAL, JobId, Status, TaskId
 from swarm.system.text.ids import PART_OF_ID
 from swarm.wire import EventView, Page, TaskView
 
 
-class TaskReader(LazyRunReader):
+class TaskReader(RepairedResultReader):
     """The task queries of the ledger reader."""
 
     def task(self, task: TaskId, owner: str | None = None, *, now: float | None = None) -> TaskView | None:
@@ -316,3 +319,12 @@ class TaskReader(LazyRunReader):
         rows = self._task_rows([row.id for row in page if row.is_due])
         has_more = len(page) == limit and page[-1].created_at < before  # later tasks are newer still
         return {row.id: pack(row, self.history(row.id)) for row in rows}, page[-1].seq if has_more else None
+
+    def name_sent_functions(self, tasks: Collection[TaskId]) -> dict[TaskId, str]:
+        """Return the function of each of these calls, which bring their code."""
+        sql = """
+            SELECT tasks.id, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
+            WHERE tasks.id IN (SELECT value FROM json_each(:tasks))
+        """
+        rows = self._database.rows(sql, tasks=list(tasks))
+        return {row.id: name_function(CODE_KIND, orjson.loads(row.body).get("spec", {})) for row in rows}

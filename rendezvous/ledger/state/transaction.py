@@ -458,7 +458,8 @@ class Transaction:
     def money(self) -> Money:
         """The payment hooks for this transaction."""
         if self._money is None:
-            assert self._open_money is not None
+            if self._open_money is None:
+                raise SwarmError("this read-only transaction has no payment hooks")
             self._money = self._open_money(self)
         return self._money
 

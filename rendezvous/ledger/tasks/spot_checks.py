@@ -3,7 +3,7 @@
 A result that fails its check is rejected, and another worker retries the task. A result that is selected for refetching
 is held back with its reward, and the task is funded again for the next fetch. The last fetch completes the task.
 
-``rendezvous.apps.crawler.spot_checks`` performs the checks, and ``rendezvous.ledger.policy.spot_checks`` has the rules.
+The crawler performs the checks, and ``rendezvous.ledger.policy.spot_checks`` has the rules.
 Repeated function calls are decided in ``call_checks``.
 """
 

@@ -10,7 +10,6 @@ columns and tables, and fails when one is added.
 from __future__ import annotations
 
 import enum
-import zlib
 from typing import Annotated, ClassVar, Final, Literal, get_args
 
 import msgspec
@@ -155,19 +154,6 @@ class FieldsRow(Row, frozen=True, tag="job_fields"):
     counts: bytes
     on_drop: OnDrop | None = None
 
-    def __post_init__(self) -> None:
-        """Remove the task numbers from the statistics, because they mean other tasks in another ledger."""
-        from rendezvous.apps.crawler.ledger.field_stats import _unpack_counts, pack_counts
-
-        if not self.counts:
-            return
-        try:
-            counts = _unpack_counts(self.counts)
-        except zlib.error as exc:
-            raise ValueError("the field statistics are damaged") from exc
-        counts.had.clear()
-        msgspec.structs.force_setattr(self, "counts", pack_counts(counts))
-
 
 class NameRow(Row, frozen=True, tag="crawl_names"):
     # Each half of the union has its own partial index.
@@ -195,11 +181,6 @@ class TrailRow(Row, frozen=True, tag="crawl_trails"):
 
     digest: str
     trail: str
-
-    def __post_init__(self) -> None:
-        from rendezvous.apps.crawler.ledger.frontier.guards import Trail
-
-        msgspec.json.decode(self.trail, type=Trail)
 
 
 class PatternRow(Row, frozen=True, tag="crawl_patterns"):

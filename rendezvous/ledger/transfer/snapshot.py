@@ -12,10 +12,12 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import orjson
 
-from rendezvous.ledger.db.reading import Reader, Select
+from rendezvous.ledger.db.reading import Select
+from rendezvous.ledger.hooks import transfer_row
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.models.views import export_task, unpack
 from rendezvous.ledger.policy.pauses import THE_IMPORT
+from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.space import THE_STORE
 from rendezvous.ledger.tasks.batches import AWAITS_BATCH
 from rendezvous.ledger.transfer.format import (
@@ -113,7 +115,7 @@ class ExportedTask(NamedTuple):
     state: State
 
 
-def read_jobs(reader: Reader, *, now: float) -> Generator[ExportedTask | BulkRow]:
+def read_jobs(reader: LedgerReader, *, now: float) -> Generator[ExportedTask | BulkRow]:
     """Yield the tasks and then the other rows of each unfinished job, and of the baseline that it needs."""
     database = reader._database
     unfinished: set[int] = set()
@@ -127,7 +129,8 @@ def read_jobs(reader: Reader, *, now: float) -> Generator[ExportedTask | BulkRow
             if state := _read_job(select, job, is_unfinished=job in unfinished):
                 yield from _read_tasks(select, job, state, now)
                 for row_type in BULK_ROWS:
-                    yield from (row_type(*row) for row in select(row_type.build_query(), job=job))
+                    for row in select(row_type.build_query(), job=job):
+                        yield transfer_row(reader.hooks, row_type(*row))
 
 
 def _read_job(select: Select, job: int, *, is_unfinished: bool) -> JobState | None:

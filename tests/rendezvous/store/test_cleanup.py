@@ -12,6 +12,7 @@ import pytest
 
 from harness.api import ApiHarness, running_api
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.apps.crawler.ledger.run_reader import RunReader
 from rendezvous.dashboard.stored_rows import write_rows
 from swarm.client import Client
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -102,7 +103,7 @@ async def test_page_retried_without_its_baseline_is_not_reported_as_new(tmp_path
         job = await crawl(api.operator, since=baseline)
         (grant,) = (await alice.poll(want=1, hello=CRAWLER))["grants"]
         await alice.poll(failed=[{"task": grant["task"]["id"], "fence": grant["fence"], "reason": "robots"}])
-        await wait_for(lambda: not api.server.ledger.reader.list_running_jobs())
+        await wait_for(lambda: not RunReader(api.server.ledger.reader).list_running_jobs())
         assert (await delete(api, baseline)).status == 200
         await api.operator.post(f"/v1/jobs/{job}/replay")
         assert "earlier" not in await fetch(api, "bob", PAGE)

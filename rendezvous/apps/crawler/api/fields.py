@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.policy.pauses import Scope, pauses_of
@@ -62,5 +63,5 @@ async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> Fiel
 
 
 async def _read_fields(server: ApiServer, job: JobId, owner: str | None) -> FieldsView | Refusal:
-    view = await server.ledger.read(partial(LedgerReader.fields, job=job, owner=owner))
+    view = await server.ledger.read(lambda reader: FieldReader(reader).fields(job, owner=owner))
     return view or job_not_found(job)

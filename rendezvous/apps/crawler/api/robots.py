@@ -20,6 +20,7 @@ from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.apps.crawler.ledger.proxies import HoldsProxy
+from rendezvous.apps.crawler.ledger.robots import RobotsReader
 from swarm.errors import MalformedInput
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.system.net.urls import canonical, host_of, origin_of
@@ -147,11 +148,13 @@ async def _check_lookups(
     held: set[tuple[str, bool]] = set()
     is_restricted = False
     if worker and origins:
-        held = await server.ledger.read(lambda reader: reader.held_hosts(worker), brief=True)
+        held = await server.ledger.read(lambda reader: RobotsReader(reader).held_hosts(worker), brief=True)
         # The held tasks do not tell, because a task can be cancelled while its worker follows a redirect.
         known = server.fleet.get(worker)
         if known is None or known.hello is None or PUBLIC_ONLY_LABEL in known.hello.labels:
-            is_restricted = await server.ledger.read(lambda reader: reader.has_seen_public_only(), brief=True)
+            is_restricted = await server.ledger.read(
+                lambda reader: RobotsReader(reader).has_seen_public_only(), brief=True
+            )
     domains = {host.removeprefix("www.") for host, _ in held}  # many domains redirect to or from www
     refusals = {
         origin: refusal

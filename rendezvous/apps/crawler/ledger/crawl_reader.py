@@ -11,11 +11,12 @@ import orjson
 
 from rendezvous.apps.crawler.ledger.repairs import RepairReader
 from rendezvous.ledger.models.views import unpack
+from rendezvous.ledger.readers.repaired_results import find_repaired_results
 from rendezvous.ledger.tasks.submit import dedupe_digest
 from swarm.model import DUPLICATE, GONE, OUT_OF_SCOPE, Cid, JobId, Reason, Status, TaskId
 from swarm.stored_text import read_original_task
 from swarm.system.net.urls import canonical
-from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules, CrawlView
+from swarm.wire import LAST, RUN_WARNINGS, AddressView, CrawlRules
 
 #: The number of recent crawls that are searched for a URL.
 CRAWLS_SEARCHED: Final = 100
@@ -39,7 +40,7 @@ class PreviousPageRow:
 
 
 class CrawlReader(RepairReader):
-    """The crawl queries of the ledger reader."""
+    """The queries about crawls."""
 
     def crawl_settings(self, job: JobId) -> dict[str, Any]:
         """Return the fields of a crawl's submission that its ``JobView`` lacks."""
@@ -51,28 +52,8 @@ class CrawlReader(RepairReader):
         row = self._database.row(sql, job=job)
         return {} if row is None else {"on_drop": row.on_drop, "budget_wei": row.budget_wei}
 
-    def _crawls_of(self, jobs: Iterable[int]) -> dict[int, CrawlView]:
-        """Return the crawls among these job numbers."""
-        sql = """
-            SELECT job, rules, left_out, asked_to FROM crawls
-            WHERE job IN (SELECT value FROM json_each(:jobs))
-        """
-        return {
-            row.job: CrawlView(
-                rules=msgspec.json.decode(row.rules, type=CrawlRules),
-                left_out=orjson.loads(row.left_out),
-                looks_back=row.asked_to is not None,
-                examples=self._skip_examples(row.job, orjson.loads(row.left_out)),
-                details=self._skip_details(row.job, orjson.loads(row.left_out)),
-            )
-            for row in self._database.rows(sql, jobs=list(jobs))
-        }
-
-    def _skip_examples(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
-        sql = "SELECT url FROM crawl_names WHERE job = :job AND reason = :reason LIMIT 1"
-        return {reason: row.url for reason in reasons for row in self._database.rows(sql, job=job, reason=reason)}
-
-    def _skip_details(self, job: int, reasons: Iterable[str]) -> dict[str, str]:
+    def describe_short_paginations(self, job: int, examples: Mapping[str, str]) -> dict[str, str]:
+        """Describe how far each pagination got that ended early. ``examples`` has a skipped URL for each reason."""
         from rendezvous.apps.crawler.ledger.frontier.guards import Trail
         from swarm.apps.crawler.links.endings import describe_progress
         from swarm.apps.crawler.links.skips import PAGINATION_ENDS
@@ -81,11 +62,10 @@ class CrawlReader(RepairReader):
             SELECT trail FROM crawl_names LEFT JOIN crawl_trails ON crawl_trails.digest = crawl_names.digest
             WHERE job = :job AND reason = :reason AND url = :url
         """
-        examples = self._skip_examples(job, PAGINATION_ENDS.keys() & reasons)
         return {
             reason: describe_progress(progress)
-            for reason, url in examples.items()
-            for row in self._database.rows(sql, job=job, reason=reason, url=url)
+            for reason in PAGINATION_ENDS.keys() & examples.keys()
+            for row in self._database.rows(sql, job=job, reason=reason, url=examples[reason])
             if row.trail and (progress := msgspec.json.decode(row.trail, type=Trail).progress) and progress.is_short
         }
 
@@ -140,7 +120,7 @@ class CrawlReader(RepairReader):
         others = [digest for digest in digests if digest not in by_digest]
         by_digest |= {row.digest: unpack(row.record)[0] for row in self._database.rows(sql, digests=others)}
         repairs = [repair for repair in self.list_repairs(job) if repair.job == job]
-        repaired = self.find_repaired_results(row.result for row in by_digest.values())
+        repaired = find_repaired_results(self._database, (row.result for row in by_digest.values()))
         return {
             digests[digest]: PreviousPageRow(
                 result=repaired.get(row.result, row.result),

@@ -18,10 +18,11 @@ from rendezvous.apps.crawler.ledger.repairs import RepairReader
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, Value
+from rendezvous.ledger.readers.job_parts import decode_warning, read_warnings
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest, jobs_by_id
 from swarm.model import Cid, JobId, Refusal, TaskId
-from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, decode
+from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning
 
 if TYPE_CHECKING:
     from rendezvous.apps.crawler.policy.field_counts import FieldCount, FieldCounts
@@ -121,7 +122,7 @@ def pack_counts(counts: FieldCounts) -> bytes:
     return zlib.compress(msgspec.json.encode(counts), 1)
 
 
-def _unpack_counts(counts: bytes) -> FieldCounts:
+def unpack_counts(counts: bytes) -> FieldCounts:
     from rendezvous.apps.crawler.policy.field_counts import FieldCounts
 
     return msgspec.json.decode(zlib.decompress(counts), type=FieldCounts) if counts else FieldCounts()
@@ -253,7 +254,7 @@ class FieldReader(RepairReader):
                 n=row.n,
                 id=row.id,
                 run=_run_key(row),
-                counts=_unpack_counts(row.counts or b""),
+                counts=unpack_counts(row.counts or b""),
                 pauses=row.on_drop == "pause",
                 is_crawl=row.rules is not None,
                 is_cancelled=bool(row.is_cancelled),
@@ -279,7 +280,7 @@ class FieldReader(RepairReader):
             ) ORDER BY job_fields.job DESC LIMIT :runs
         """
         for row in self._database.rows(sql, run=run, job=job, bad=list(RUN_WARNINGS), runs=MAX_RUNS):
-            counts = _unpack_counts(row.counts)
+            counts = unpack_counts(row.counts)
             if counts.is_comparable(like):
                 break
         else:
@@ -300,7 +301,7 @@ class FieldReader(RepairReader):
             ORDER BY since LIMIT 100
         """
         rows = self._database.rows(sql, after=now - MAX_WARNING_AGE_S)
-        return [(row.id, _decode_warning(row)) for row in rows]
+        return [(row.id, decode_warning(row)) for row in rows]
 
     def fields(self, job: JobId, owner: str | None = None) -> FieldsView | None:
         """Return a job's field statistics beside those of the last good run, or None if the owner has no such job."""
@@ -321,24 +322,9 @@ class FieldReader(RepairReader):
                 for name, count in run.counts.fields.items()
             ),
             before=None if baseline is None else baseline[0],
-            warnings=self._warnings_of([row.n]).get(row.n, ()),
+            warnings=read_warnings(self._database, [row.n]).get(row.n, ()),
             repairs=self.list_repairs(job),
         )
-
-    def _warnings_of(self, jobs: Iterable[int]) -> dict[int, tuple[FieldWarning, ...]]:
-        """Return the active warnings by job number."""
-        sql = """
-            SELECT job, since, warning FROM field_warnings
-            WHERE ended IS NULL AND job IN (SELECT value FROM json_each(:jobs)) ORDER BY since, field
-        """
-        by_job: dict[int, tuple[FieldWarning, ...]] = {}
-        for row in self._database.rows(sql, jobs=list(jobs)):
-            by_job[row.job] = (*by_job.get(row.job, ()), _decode_warning(row))
-        return by_job
-
-
-def _decode_warning(row: Any) -> FieldWarning:
-    return msgspec.structs.replace(decode(row.warning, FieldWarning), since=row.since)
 
 
 def _run_key(row: Any) -> str:

@@ -5,17 +5,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from rendezvous.apps.crawler.ledger import cookies
+from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.hooks import Handlers, LedgerHooks, one_by_one
 from rendezvous.ledger.models.ops import ChangeRules, Follow
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.model import CRAWL_KIND, TaskId
-from swarm.wire import TaskBody
+from swarm.model import CRAWL_KIND, JobId, TaskId
+from swarm.wire import CrawlView, TaskBody
 
 if TYPE_CHECKING:
     from rendezvous.apps.crawler.ledger.frontier.pages import Page
+    from rendezvous.ledger.transfer.format import BulkRow
 
 _INCREMENTAL_CRAWL: Final = Sql("SELECT job FROM crawls WHERE asked_to IS NOT NULL LIMIT 1")
 
@@ -73,3 +77,18 @@ class CrawlerHooks(LedgerHooks):
             from rendezvous.apps.crawler.ledger.operations import release_waiting_links
 
             release_waiting_links(tx)
+
+    def extend_crawl_view(self, reader: Reader, job: int, view: CrawlView) -> CrawlView:
+        from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
+
+        return replace(view, details=CrawlReader(reader).describe_short_paginations(job, view.examples))
+
+    def is_baseline(self, reader: Reader, job: JobId) -> bool:
+        from rendezvous.apps.crawler.ledger.run_reader import RunReader
+
+        return RunReader(reader).is_last_good_run(job)
+
+    def transfer_row(self, row: BulkRow) -> BulkRow:
+        from rendezvous.apps.crawler.ledger.transfer import transfer_row
+
+        return transfer_row(row)

@@ -6,14 +6,12 @@ queries that lead to rows return that one instead.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
-import msgspec
-
-from rendezvous.apps.crawler.ledger.repaired_results import RepairedResultReader
+from rendezvous.ledger.db.reading import ReaderExtension
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation
+from rendezvous.ledger.readers.job_parts import decode_repairs
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.model import Cid, JobId
@@ -71,26 +69,16 @@ def finish_repair(tx: Transaction, op: FinishRepair) -> None:
         tx.db.run(UPDATE_WARNING, job=job.n, field=warning.field, warning=encode(warning).decode(), ended=ended)
 
 
-class RepairReader(RepairedResultReader):
-    """Queries for repaired selectors and results."""
+class RepairReader(ReaderExtension):
+    """Queries for repaired selectors."""
 
     def list_repairs(self, job: JobId) -> tuple[SelectorRepair, ...]:
         """Return the repairs that a job inherited from earlier runs, followed by its own."""
         row = self._database.row("SELECT repairs FROM job_repairs JOIN jobs ON n = job WHERE id = :job", job=job)
-        return () if row is None else _decode_repairs(row.repairs)
+        return () if row is None else decode_repairs(row.repairs)
 
     def find_last_repairable_run(self, run: str) -> JobId | None:
         """Return the latest job with this run key that used ``--on-drop repair``."""
         sql = "SELECT id FROM job_repairs JOIN jobs ON n = job WHERE run = :run ORDER BY job DESC LIMIT 1"
         row = self._database.row(sql, run=run)
         return None if row is None else row.id
-
-    def _repairs_of(self, jobs: Iterable[int]) -> dict[int, tuple[tuple[SelectorRepair, ...], int | None]]:
-        """Return the repairs and the number of checked tasks of the jobs that use ``--on-drop repair``."""
-        sql = "SELECT job, repairs, checked FROM job_repairs WHERE job IN (SELECT value FROM json_each(:jobs))"
-        rows = self._database.rows(sql, jobs=list(jobs))
-        return {row.job: (_decode_repairs(row.repairs), row.checked) for row in rows}
-
-
-def _decode_repairs(text: str) -> tuple[SelectorRepair, ...]:
-    return msgspec.json.decode(text, type=tuple[SelectorRepair, ...])

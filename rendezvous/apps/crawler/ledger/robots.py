@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.reading import ReaderExtension
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.base import Operation, WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
@@ -46,7 +46,7 @@ def save_robots(tx: Transaction, op: SaveRobots) -> None:
     tx.db.write(_DELETE_OLD, [{"before": tx.now - RETENTION_S}])
 
 
-class RobotsReader(Reader):
+class RobotsReader(ReaderExtension):
     """The queries for robots.txt lookups."""
 
     def robots(self, origins: list[str], *, since: float) -> dict[str, StoredRobots]:

@@ -19,7 +19,7 @@ from rendezvous.apps.crawler.ledger.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
 from swarm.content.steps import is_paginated
 from swarm.model import Cid, JobId
-from swarm.wire import LAST, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
+from swarm.wire import LAST, MAX_INT, RECHECK_KEY, RUN_WARNINGS, CrawlRules, FieldWarning, decode
 
 if TYPE_CHECKING:
     from rendezvous.apps.crawler.policy.field_counts import FieldCounts
@@ -131,6 +131,11 @@ class RunReader(CrawlReader, FieldReader):
             if previous and previous.completed and previous.warnings.keys() & RUN_WARNINGS <= previous.accepted:
                 return previous
         return None
+
+    def is_last_good_run(self, job: JobId) -> bool:
+        finished = self.find_finished_job(job)
+        baseline = finished and self.find_baseline(attrs.evolve(finished, n=MAX_INT))
+        return baseline is not None and baseline.id == job
 
     def find_field_baseline(self, job: int, run: str, field: str, *, like: FieldCounts | None = None) -> FieldCounts:
         """Return the counts of the last good run in which a field worked; none if its loss was accepted.

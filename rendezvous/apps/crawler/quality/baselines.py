@@ -7,17 +7,16 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
-from functools import partial
 from typing import Any, Final
 
 import structlog
 from msgspec.structs import replace
 
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader
 from rendezvous.apps.crawler.page_parser import PageParser, ParserBusy
 from rendezvous.apps.crawler.policy.field_counts import FieldCounts, page_letter
 from rendezvous.apps.crawler.quality.repair_pages import Rows, StoredPages, UnreadablePage, is_parsed_html
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.port import RootStore
 from swarm.apps.crawler.extract.versions import find_other_version
 from swarm.content.manifest import ContentRef, Manifest, UrlOutcome
@@ -64,7 +63,7 @@ class Baselines:
     async def discard_outdated_series(self, counts: FieldCounts) -> None:
         """Remove the series of each field that this release reads differently on the last pages that had it."""
         numbers = {task for by_field in counts.had.values() for tasks in by_field.values() for task in tasks}
-        pages = await self._ledger.read(partial(LedgerReader.done_pages, tasks=[*numbers]))
+        pages = await self._ledger.read(lambda reader: FieldReader(reader).done_pages([*numbers]))
         manifests = await self._pages.read_manifests({page.result for page in pages if page.result})
         rows: dict[int, Rows] = {}
         for page in pages:

@@ -25,6 +25,7 @@ from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import DROPPED
 from rendezvous.apps.crawler.ledger.field_stats import (
     DonePage,
+    FieldReader,
     FieldRun,
     KeepFields,
     StoredFields,
@@ -145,7 +146,7 @@ class FieldGuard:
             try:
                 if self._ledger.cluster.holds(LeaderRole.REAPER):
                     if skip_backlog is None:  # on the very first run, do not scan years of history
-                        skip_backlog = not await self._ledger.read(LedgerReader.last_checked_event)
+                        skip_backlog = not await self._read_checked_event()
                     if skip_backlog:
                         self._position = await self._ledger.read(LedgerReader.last_event_id)
                     skip_backlog = False
@@ -167,34 +168,34 @@ class FieldGuard:
         """Wait, with a timeout, until some root has checked all the tasks that a job has completed so far."""
         if not await self._ledger.read(LedgerReader.has_pages, brief=True):  # the guard may not have started
             return
-        checked_to = max(self._position, await self._ledger.read(LedgerReader.last_checked_event))
-        last = await self._ledger.read(partial(LedgerReader.last_done, after=checked_to))
+        checked_to = max(self._position, await self._read_checked_event())
+        last = await self._ledger.read(lambda reader: FieldReader(reader).last_done(after=checked_to))
         delay_s = 0.005  # short at first, because every crawl command waits for this before it exits
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(CATCH_UP_TIMEOUT_S):
-                while (
-                    max(self._position, await self._ledger.read(LedgerReader.last_checked_event)) < last
-                    or job in self._rechecking.values()
-                ):
+                while max(self._position, await self._read_checked_event()) < last or job in self._rechecking.values():
                     self._wakeup.set()
                     await asyncio.sleep(delay_s)
                     delay_s = min(1.2 * delay_s, 0.05)
 
+    async def _read_checked_event(self) -> int:
+        return await self._ledger.read(lambda reader: FieldReader(reader).last_checked_event())
+
     async def _check(self) -> bool:
         """Check the tasks completed since the last check. Return True if more may be waiting."""
-        checked_to = await self._ledger.read(LedgerReader.last_checked_event)
+        checked_to = await self._read_checked_event()
         after, last = max(checked_to, self._position), await self._ledger.read(LedgerReader.last_event_id)
         if last <= after:
             return False
         completions = await self._ledger.read(
-            partial(LedgerReader.done_after, after=after, up_to=last, limit=MAX_EVENTS)
+            lambda reader: FieldReader(reader).done_after(after=after, up_to=last, limit=MAX_EVENTS)
         )
         is_caught_up = len(completions) < MAX_EVENTS
         through = last if is_caught_up else completions[-1][0]
         if completions or self._rechecking:
             pages = await self._sample_pages(completions) if completions else []
             jobs = {page.job for page in pages} | self._rechecking.keys()
-            runs = await self._ledger.read(partial(LedgerReader.field_runs, jobs=jobs))
+            runs = await self._ledger.read(lambda reader: FieldReader(reader).field_runs(jobs))
             pages = [page for page in pages if page.job in runs]  # a job may have just been deleted
             rows = await self._load_pages({page.result for page in pages if page.result is not None})
             kinds = await asyncio.to_thread(_count_pages, pages, rows, runs)
@@ -227,17 +228,18 @@ class FieldGuard:
         """Select the pages to check. List pages are sampled separately, because their detail pages outnumber them."""
         tasks, sample = [task for _, task, _ in completions], _sample_tasks(completions)
         if len(sample) < len(tasks) and (
-            lists := await self._ledger.read(partial(LedgerReader.select_list_pages, tasks=tasks))
+            lists := await self._ledger.read(lambda reader: FieldReader(reader).select_list_pages(tasks))
         ):
             chosen = {*sample, *_sample_tasks([one for one in completions if one[1] in lists])}
             sample = [task for task in tasks if task in chosen]
-        return await self._ledger.read(partial(LedgerReader.done_pages, tasks=sample))
+        return await self._ledger.read(lambda reader: FieldReader(reader).done_pages(sample))
 
     async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
         """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
         if run.n not in self._baselines:
-            query = partial(LedgerReader.fields_before, job=run.n, run=run.run, like=run.counts)
-            previous = await self._ledger.read(query)
+            previous = await self._ledger.read(
+                lambda reader: FieldReader(reader).fields_before(run.n, run.run, like=run.counts)
+            )
             if previous is not None:
                 await self._earlier_runs.discard_outdated_series(previous[1])
             self._baselines[run.n] = None if previous is None else previous[1]
@@ -301,7 +303,7 @@ class FieldGuard:
 
     async def _update_alerts(self) -> None:
         now = self._ledger.now()
-        active = await self._ledger.read(lambda reader: reader.active_warnings(now=now))
+        active = await self._ledger.read(lambda reader: FieldReader(reader).active_warnings(now=now))
         subjects = {f"{warning.field} of {job}": warning for job, warning in active}
         self._alerts.end_all_except(DROPPED, subjects)
         for subject, warning in subjects.items():

@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 from uuid_utils import uuid7
 
-from rendezvous.apps.crawler.ledger.field_stats import FieldRun
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader, FieldRun
 from rendezvous.apps.crawler.ledger.operations import KIND
 from rendezvous.apps.crawler.policy.field_counts import Recheck
 from rendezvous.ledger.ledger import Ledger
@@ -61,7 +61,7 @@ class Rechecks:
     async def begin(self, run: FieldRun, field: str, kind: str, letter: str) -> bool:
         """Refetch the latest pages that had a field. Return False if no task could be submitted."""
         numbers = run.counts.had.get(kind, {}).get(f"{letter} {field}", ())
-        ids = await self._ledger.read(partial(LedgerReader.tasks_by_number, tasks=numbers))
+        ids = await self._ledger.read(lambda reader: FieldReader(reader).tasks_by_number(numbers))
         views = [view for task_id in ids if (view := await self._ledger.read(partial(LedgerReader.task, task=task_id)))]
         if not views:
             return False

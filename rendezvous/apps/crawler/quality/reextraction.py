@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Any, Final
 
 import attrs
 from msgspec.structs import replace
 
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.apps.crawler.ledger.repairs import SaveRepairedResults
 from rendezvous.apps.crawler.ledger.run_reader import FinishedTask
 from rendezvous.apps.crawler.page_parser import PageParser
@@ -19,7 +19,6 @@ from rendezvous.apps.crawler.policy.repairs import apply_repairs, is_affected
 from rendezvous.apps.crawler.quality.baselines import Baselines
 from rendezvous.apps.crawler.quality.repair_pages import StoredPages, UnreadablePage, is_parsed_html, parse_rows
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.port import RootStore
 from swarm.content.manifest import Change, ContentRef, UrlOutcome, encode_manifest
 from swarm.content.previous import PreviousPage
@@ -101,7 +100,7 @@ class Reextraction:
     async def _compare(self, outcome: UrlOutcome, task: FinishedTask) -> Change | None:
         """Compare repaired rows with those of the ``--since`` baseline."""
         since = self._job.crawl and self._job.crawl.rules.since
-        pages = await self._ledger.read(partial(LedgerReader.pages_before, job=since or "", urls=[task.url]))
+        pages = await self._ledger.read(lambda reader: CrawlReader(reader).pages_before(since or "", urls=[task.url]))
         manifests = await self._pages.read_manifests([page.result for page in pages.values()])
         for page in pages.values():
             manifest = manifests.get(page.result)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from functools import partial
 from itertools import chain, zip_longest
 from typing import Any, Final, TypeVar
 
@@ -13,7 +12,7 @@ import attrs
 import msgspec
 import orjson
 
-from rendezvous.apps.crawler.ledger.run_reader import FinishedTask
+from rendezvous.apps.crawler.ledger.run_reader import FinishedTask, RunReader
 from rendezvous.apps.crawler.page_parser import PageParser
 from rendezvous.apps.crawler.policy.field_counts import page_letter
 from rendezvous.apps.crawler.policy.fields import EMPTY
@@ -70,8 +69,12 @@ class StoredPages:
 
     async def iter_tasks(self, job: int) -> AsyncIterator[list[FinishedTask]]:
         """Yield batches of a job's completed tasks that can have rows."""
-        query, after = partial(LedgerReader.list_completed_tasks, job=job, limit=BATCH_SIZE), 0
-        while tasks := await self._ledger.read(partial(query, after=after)):
+        after = 0
+
+        def read_batch(reader: LedgerReader) -> dict[int, FinishedTask]:
+            return RunReader(reader).list_completed_tasks(job, after, BATCH_SIZE)
+
+        while tasks := await self._ledger.read(read_batch):
             after = max(tasks)
             yield [task for task in tasks.values() if can_have_rows(task)]
 

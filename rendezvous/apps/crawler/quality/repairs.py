@@ -19,9 +19,9 @@ import orjson
 import structlog
 from msgspec.structs import replace
 
-from rendezvous.apps.crawler.ledger.field_stats import FieldRun, pack_counts
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader, FieldRun, pack_counts
 from rendezvous.apps.crawler.ledger.repairs import FinishRepair
-from rendezvous.apps.crawler.ledger.run_reader import FinishedTask
+from rendezvous.apps.crawler.ledger.run_reader import FinishedTask, RunReader
 from rendezvous.apps.crawler.page_parser import PageParser
 from rendezvous.apps.crawler.policy.repairs import (
     apply_repairs,
@@ -132,8 +132,8 @@ class Repairer:
             return replace(unchanged, warnings=tuple(replace(one, diagnosis=message) for one in list_undiagnosed(job)))
 
     async def _repair(self, job: JobView, outcome: FinishRepair, parser: PageParser) -> FinishRepair:
-        number = await self._ledger.read(partial(LedgerReader.find_job_number, job=job.id)) or 0
-        run = (await self._ledger.read(lambda reader: reader.field_runs([number]))).get(number)
+        number = await self._ledger.read(lambda reader: RunReader(reader).find_job_number(job.id)) or 0
+        run = (await self._ledger.read(lambda reader: FieldReader(reader).field_runs([number]))).get(number)
         if run is None:  # the job was deleted
             return outcome
         warnings = list_undiagnosed(job)
@@ -171,7 +171,7 @@ class Repairer:
     ) -> _Diagnosis:
         """Search for a new selector for each field with a warning."""
         names = [warning.field for warning in warnings]
-        earlier = await self._ledger.read(partial(LedgerReader.find_intact_run, job=run.n, run=run.run, fields=names))
+        earlier = await self._ledger.read(lambda reader: RunReader(reader).find_intact_run(run.n, run.run, names))
         is_locked_out = any(warning.field == ACCESS_LOST for warning in job.warnings)
         reason = "the earlier run has no stored rows for these HTML pages"
         if is_locked_out:
@@ -184,7 +184,8 @@ class Repairer:
         if earlier is None or is_locked_out or any(run.fails_without(name) for name in names):
             return diagnosis
         groups: defaultdict[bytes, list[FinishedTask]] = defaultdict(list)  # list and detail pages differ
-        for task in filter(can_have_rows, await self._ledger.read(partial(LedgerReader.sample_tasks, job=run.n))):
+        sample = await self._ledger.read(lambda reader: RunReader(reader).sample_tasks(run.n))
+        for task in filter(can_have_rows, sample):
             groups[orjson.dumps([task.spec["extract"], task.spec.get("each")])].append(task)
         for tasks in sorted(groups.values(), key=len, reverse=True):
             spec = apply_repairs(tasks[0].spec, [repair for repair in job.repairs if repair.job == job.id])

@@ -17,15 +17,16 @@ import attrs
 import structlog
 from cachetools import LRUCache
 
-from rendezvous.apps.crawler.ledger.field_stats import FieldRun, StoredWarning
+from rendezvous.apps.crawler.ledger.field_stats import FieldReader, FieldRun, StoredWarning
+from rendezvous.apps.crawler.ledger.repairs import RepairReader
 from rendezvous.apps.crawler.ledger.reviews import SaveReview
-from rendezvous.apps.crawler.ledger.run_reader import FinishedJob
+from rendezvous.apps.crawler.ledger.run_reader import FinishedJob, RunReader
+from rendezvous.apps.crawler.policy.field_counts import FieldCounts
 from rendezvous.apps.crawler.policy.runs import Run, Verdict, check_access, check_rows
 from rendezvous.apps.crawler.quality.baselines import Baselines
 from rendezvous.apps.crawler.quality.field_warnings import build_warnings
 from rendezvous.apps.crawler.quality.run_sample import load_run
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.port import RootStore
 from swarm.errors import SwarmError
 from swarm.model import JobId
@@ -73,14 +74,14 @@ class RunReviewer:
             await asyncio.sleep(poll_s)
 
     async def _review_finished_jobs(self, review: Callable[[JobId], Awaitable[None]]) -> None:
-        last_job = await self._ledger.read(LedgerReader.last_job_number)
+        last_job = await self._ledger.read(lambda reader: RunReader(reader).last_job_number())
         if self._last_job is None:
-            self._running = await self._ledger.read(LedgerReader.list_running_jobs)
+            self._running = await self._ledger.read(lambda reader: RunReader(reader).list_running_jobs())
         else:
             self._running.update(range(self._last_job + 1, last_job + 1))
         self._last_job = last_job
         if self._running:
-            finished = await self._ledger.read(partial(LedgerReader.list_finished_runs, jobs=self._running))
+            finished = await self._ledger.read(lambda reader: RunReader(reader).list_finished_runs(self._running))
             for number, job in finished.items():
                 self._running.remove(number)
                 if job is not None:
@@ -88,22 +89,32 @@ class RunReviewer:
 
     async def review(self, job_id: JobId) -> None:
         """Wait for the field counts, then judge the job if it has finished and changed since its last review."""
-        find_job = partial(LedgerReader.find_finished_job, job=job_id)
-        job = await self._ledger.read(find_job)
+        job = await self._find_job(job_id)
         if job is not None and job == self._reviewed.get(job_id):
             return
         await self._wait_for_counts(job_id)
         async with self._locks.setdefault(job_id, asyncio.Lock()):
-            job = job and await self._ledger.read(find_job)  # the guard may have added warnings or tasks
+            job = job and await self._find_job(job_id)  # the guard may have added warnings or tasks
             if job is None or not job.accepted.isdisjoint(RUN_WARNINGS):
                 return
-            fields = (await self._ledger.read(lambda reader: reader.field_runs([job.n]))).get(job.n)
+            fields = (await self._ledger.read(lambda reader: FieldReader(reader).field_runs([job.n]))).get(job.n)
             if fields is not None and (fields.is_crawl or fields.counts.pages or job.failed):
                 await self._judge(job, fields)
         self._reviewed[job_id] = job
 
+    async def _find_job(self, job: JobId) -> FinishedJob | None:
+        return await self._ledger.read(lambda reader: RunReader(reader).find_finished_job(job))
+
+    async def _find_previous_run(self, job: FinishedJob) -> FinishedJob | None:
+        return await self._ledger.read(lambda reader: RunReader(reader).find_baseline(job))
+
+    async def _find_field_baseline(self, run: FieldRun, field: str) -> FieldCounts:
+        return await self._ledger.read(
+            lambda reader: RunReader(reader).find_field_baseline(run.n, run.run, field, like=run.counts)
+        )
+
     async def _judge(self, job: FinishedJob, fields: FieldRun) -> None:
-        repairs = await self._ledger.read(partial(LedgerReader.list_repairs, job=job.id))
+        repairs = await self._ledger.read(lambda reader: RepairReader(reader).list_repairs(job.id))
         load = partial(load_run, ledger=self._ledger, store=self._store, repairs=repairs)
         run = await load(job)
         if run is None:
@@ -142,7 +153,7 @@ class RunReviewer:
         """Return the last good run with the same selectors if it is a recent one, and otherwise the last good run."""
         others: list[tuple[FinishedJob, Run]] = []
         while len(others) < MAX_SEARCHED_RUNS:
-            previous = await self._ledger.read(partial(LedgerReader.find_baseline, job=job))
+            previous = await self._find_previous_run(job)
             if previous is None:
                 break
             baseline = await load(previous) or Run()
@@ -156,7 +167,7 @@ class RunReviewer:
         """Reject a run whose pagination stopped at a failed page."""
         if not (job.failed and job.rules is not None and job.rules.has_steps):
             return None
-        if (page := await self._ledger.read(lambda reader: reader.find_failed_page(job.n))) is None:
+        if (page := await self._ledger.read(lambda reader: RunReader(reader).find_failed_page(job.n))) is None:
             return None
         cause = f"{page.reason}: {page.detail}" if page.detail else page.reason
         return Verdict(f"the pagination is incomplete, because a page failed ({cause})", [page.url])
@@ -166,10 +177,7 @@ class RunReviewer:
         drops, baseline = [], None
         for name, count in fields.counts.fields.items():
             if name not in fields.warned and not count.examples:
-                query = partial(
-                    LedgerReader.find_field_baseline, job=fields.n, run=fields.run, field=name, like=fields.counts
-                )
-                baseline = await self._ledger.read(query)
+                baseline = await self._find_field_baseline(fields, name)
                 if fields.counts.find_total_drop(name, baseline):
                     await self._baselines.discard_outdated_series(baseline)
                 if drop := fields.counts.find_total_drop(name, baseline):

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 import attrs
 import msgspec
 
-from rendezvous.apps.crawler.ledger.run_reader import SAMPLE_PAGES, FinishedJob, FinishedTask
+from rendezvous.apps.crawler.ledger.run_reader import SAMPLE_PAGES, FinishedJob, FinishedTask, RunReader
 from rendezvous.apps.crawler.policy.repairs import apply_repairs
 from rendezvous.apps.crawler.policy.runs import LOGIN_REJECTED, Page, Run
 from rendezvous.apps.crawler.quality.baselines import Baselines
@@ -57,7 +57,7 @@ async def load_run(
     Runs whose selectors differ only by ``repairs`` have the same ``extraction``. With ``baselines``, the rows of
     an older release are extracted again.
     """
-    tasks = await ledger.read(lambda reader: reader.sample_tasks(job.n))
+    tasks = await ledger.read(lambda reader: RunReader(reader).sample_tasks(job.n))
     repaired = await ledger.read(lambda reader: reader.find_repaired_results(task.result for task in tasks))
     tasks = [attrs.evolve(task, result=repaired[task.result]) if task.result in repaired else task for task in tasks]
     results = {task.result for task in tasks if task.result}

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from typing import Final
 
-from rendezvous.apps.crawler.ledger.robots import SaveRobots, StoredRobots
+from rendezvous.apps.crawler.ledger.robots import RobotsReader, SaveRobots, StoredRobots
 from rendezvous.ledger.ledger import Ledger
 from swarm.errors import ClosedError, LedgerUnavailable
 
@@ -58,6 +58,6 @@ class RobotsStore:
         origins, self._wanted, self._next_read = self._wanted, [], None
         since = self._ledger.now() - (self._ledger.steady() - self._started_at)
         try:
-            return await self._ledger.read(lambda reader: reader.robots(origins, since=since), brief=True)
+            return await self._ledger.read(lambda reader: RobotsReader(reader).robots(origins, since=since), brief=True)
         except (LedgerUnavailable, ClosedError):
             return {}

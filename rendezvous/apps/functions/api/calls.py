@@ -11,7 +11,14 @@ from typing import Final
 from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
-from rendezvous.apps.functions.ledger.calls import RECENT_CALLS, TIMED_CALLS, CallAttempt, JobAttempts, Outcome
+from rendezvous.apps.functions.ledger.calls import (
+    RECENT_CALLS,
+    TIMED_CALLS,
+    CallAttempt,
+    CallReader,
+    JobAttempts,
+    Outcome,
+)
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
@@ -38,7 +45,7 @@ async def call_summary(server: ApiServer, call: Call) -> CallSummary | Refusal:
         job = reader.job(job_id, owner)
         if job is None:
             return job_not_found(job_id)
-        return summarize_calls(reader, job, reader.job_attempts(job, now=now), names)
+        return summarize_calls(reader, job, CallReader(reader).job_attempts(job, now=now), names)
 
     return await server.ledger.read(read)
 
@@ -64,7 +71,7 @@ def summarize_calls(
     errors = group_errors(reader, [*attempts.older_failures, *attempts.recent], names)
     calls = len({attempt.task for attempt in attempts.recent})
     omissions = list(_list_omissions(job, attempts, calls, errors))
-    bundles = reader.list_bundles(job.id, limit=MAX_BUNDLES + 1)
+    bundles = CallReader(reader).list_bundles(job.id, limit=MAX_BUNDLES + 1)
     if len(bundles) > MAX_BUNDLES:
         omissions.append(f"Only the latest {MAX_BUNDLES} versions of the code are listed.")
     return CallSummary(

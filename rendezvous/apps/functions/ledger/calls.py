@@ -6,20 +6,18 @@ Events have no index by job, to keep writes cheap, so attempts are read by follo
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection, Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
 
 import attrs
 import orjson
 
-from rendezvous.ledger.db.reading import Reader
+from rendezvous.ledger.db.reading import ReaderExtension
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.rows import decode_requirements
 from rendezvous.ledger.readers.hosts import MAX_COUNT
-from rendezvous.ledger.state.job_queues import DAY_S
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
 from swarm.content.call_text import format_call
-from swarm.content.calls import CODE_KIND, name_function
 from swarm.eth.amounts import compute_wage
 from swarm.model import Cid, JobId, Status, TaskId, Transition
 from swarm.wire import JobView
@@ -33,8 +31,6 @@ MAX_SLOWEST: Final = 5
 MAX_EVENTS: Final = 30_000
 #: Larger task bodies are read only for the calls that a summary names.
 _MAX_BODY_CHARS: Final = 2_000
-#: A call that a worker has held for longer has started.
-_MAX_PREFETCH_S: Final = 5.0
 _FAILURES: Final = frozenset({Transition.RETRY, Transition.FAIL, Transition.EXPIRE_LEASE, Transition.FAIL_BY_HAND})
 
 
@@ -92,73 +88,8 @@ class JobAttempts:
     wage_wei: int | None = None
 
 
-class ActiveCalls(NamedTuple):
-    """The calls with the same requirements that a worker holds, and the cores that they reserve together."""
-
-    worker: WorkerRef
-    calls: int
-    cores: int
-
-
-class HeldCores(NamedTuple):
-    """The cores that a requester's calls hold on a worker, and the time at which that number last grew."""
-
-    owner: str
-    worker: WorkerRef
-    cores: int
-    since: float
-
-
-class CallReader(Reader):
-    """The function call queries of the ledger reader."""
-
-    def active_calls(self) -> list[ActiveCalls]:
-        """Return the calls that each worker holds."""
-        sql = """
-            SELECT address, instance, demands.key, held.tasks FROM (
-                SELECT worker, demand, count(*) AS tasks FROM tasks JOIN lanes ON lanes.n = tasks.lane
-                WHERE status = 'active' GROUP BY worker, demand) held
-            JOIN workers ON workers.n = held.worker JOIN demands ON demands.n = held.demand
-        """
-        active = []
-        for row in self._database.rows(sql):
-            requirements = decode_requirements(row.key)
-            if requirements.rules.uses_process:
-                cores = row.tasks * requirements.cores
-                active.append(ActiveCalls(WorkerRef(row.address, row.instance), row.tasks, cores))
-        return active
-
-    def list_held_cores(self) -> list[HeldCores]:
-        sql = """
-            SELECT owner, address, instance, sum(cores), max(since) FROM holdings
-            JOIN jobs ON jobs.n = job JOIN workers ON workers.n = worker
-            WHERE is_call = 1 AND cores > 0 GROUP BY owner, address, instance
-        """
-        return [HeldCores(row[0], WorkerRef(*row[1:3]), *row[3:]) for row in self._database.rows(sql)]
-
-    def list_core_time(self, *, days: int, now: float) -> list[tuple[str, WorkerRef, float]]:
-        """Return the core-seconds of recent and running calls, as parts that each have a requester and a worker."""
-        sql = """
-            SELECT owner, address, instance, used.key, used_s FROM (
-                SELECT owner, worker, '' AS key, sum(used_s) AS used_s FROM core_usage WHERE day > :day GROUP BY 1, 2
-                UNION ALL
-                SELECT owner, worker, demands.key, sum(:now - granted_at) FROM tasks JOIN jobs ON jobs.n = tasks.job
-                JOIN lanes ON lanes.n = lane JOIN demands ON demands.n = demand
-                WHERE status = 'active' AND granted_at < :started GROUP BY 1, 2, 3) used
-            JOIN workers ON workers.n = used.worker
-        """
-        parts = []
-        for row in self._database.rows(sql, day=int(now // DAY_S) - days, now=now, started=now - _MAX_PREFETCH_S):
-            worker = WorkerRef(row.address, row.instance)
-            if not row.key:
-                parts.append((row.owner, worker, row.used_s))
-            elif (running := decode_requirements(row.key)).rules.uses_process:
-                parts.append((row.owner, worker, row.used_s * running.cores))
-        return parts
-
-    def list_core_limits(self) -> dict[str, int]:
-        rows = self._database.rows("SELECT owner, max_cores FROM requesters WHERE max_cores IS NOT NULL")
-        return {row.owner: row.max_cores for row in rows}
+class CallReader(ReaderExtension):
+    """The queries about function calls."""
 
     def job_attempts(self, job: JobView, *, now: float) -> JobAttempts:
         """Return a sample of a job's attempts. It assumes that calls start in roughly the order of submission."""
@@ -193,15 +124,6 @@ class CallReader(Reader):
             ORDER BY first_seq DESC LIMIT :limit
         """
         return [row.cid for row in self._database.rows(sql, job=job, limit=limit)]
-
-    def name_sent_functions(self, tasks: Collection[TaskId]) -> dict[TaskId, str]:
-        """Return the function of each of these calls, which bring their code."""
-        sql = """
-            SELECT tasks.id, body FROM tasks JOIN task_bodies ON task_bodies.seq = tasks.seq
-            WHERE tasks.id IN (SELECT value FROM json_each(:tasks))
-        """
-        rows = self._database.rows(sql, tasks=list(tasks))
-        return {row.id: name_function(CODE_KIND, orjson.loads(row.body).get("spec", {})) for row in rows}
 
     def failed_calls(self, reason: str) -> list[CallAttempt]:
         """Return the last attempts of the calls among ``MAX_COUNT`` tasks that failed for a reason."""

@@ -28,6 +28,7 @@ from harness.services.postgres import Postgres
 from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from harness.tied import tied
 from rendezvous.api.requester.outputs import check_output, prepare_output
+from rendezvous.apps.crawler.ledger.run_reader import RunReader
 from rendezvous.directory import open_directory
 from rendezvous.ledger.policy.outputs import parse_allowed_output
 from swarm.cli.crawling.export_process import export
@@ -133,7 +134,7 @@ async def test_commands_default_to_the_job_started_by_hand(swarm: Commands, stag
     with closing(sqlite3.connect("root/ledger.sqlite")) as ledger, ledger:
         ledger.execute("UPDATE schedules SET due_at = 1, wake_at = 1")
     stage.server.schedules_changed.set()
-    await wait_for(lambda: stage.server.ledger.reader.last_job_number() == 2)
+    await wait_for(lambda: RunReader(stage.server.ledger.reader).last_job_number() == 2)
     assert f"using job {manual}, the latest job started by hand" in (await swarm("fields")).err
 
 

@@ -15,6 +15,8 @@ import pytest
 from harness.ledger import ALICE, CID, World, new_task
 from harness.query_plans import count_rows_read
 from rendezvous.apps.crawler.ledger.cookies import SaveCookies
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
+from rendezvous.apps.crawler.ledger.robots import RobotsReader
 from rendezvous.ledger.db.writer import Sql, Writer
 from rendezvous.ledger.models.ops import ArchiveTasks, DoneItem, FailedItem, Follow
 from rendezvous.ledger.money import journal
@@ -89,11 +91,13 @@ def run_crawl(world: World, **rules: Any) -> str:
     crawl = Crawl(world, **rules)
     reader, number = world.reader, 0
     while granted := world.poll(ALICE, want=8, facts=CRAWLER, partial=True).granted:
-        reader.held_hosts(ALICE)
-        reader.robots([SITE], since=0)
-        reader.pages_before(job=rules.get("since", crawl.job), urls=[grant.task.urls[0] for grant in granted])
-        reader.read_bodies(grant.task.id for grant in granted)
-        reader.find_holders(rules.get("since", crawl.job), ["text 1"])
+        RobotsReader(reader).held_hosts(ALICE)
+        RobotsReader(reader).robots([SITE], since=0)
+        CrawlReader(reader).pages_before(
+            job=rules.get("since", crawl.job), urls=[grant.task.urls[0] for grant in granted]
+        )
+        CrawlReader(reader).read_bodies(grant.task.id for grant in granted)
+        CrawlReader(reader).find_holders(rules.get("since", crawl.job), ["text 1"])
         done, failed = [], []
         for grant in granted:
             lease, url, number = {"task": grant.task.id, "fence": grant.fence}, grant.task.urls[0], number + 1

@@ -3,6 +3,7 @@
 import pytest
 
 from harness.ledger import ALICE, BOB, CAROL, CID, DAVE, World, check_consistency, new_task
+from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.apps.functions.ledger.code_senders import AllowCode
 from rendezvous.ledger.models.admin_ops import LiftQuarantine, Quarantine
 from rendezvous.ledger.models.ops import Rearm, Replay
@@ -161,7 +162,7 @@ def test_failed_probes_are_shown_as_failed(world):
     world.wait(MAX_PROBE_INTERVAL_S, BOB)
     assert world.raise_error(ALICE) == "pending"
     job = world.reader.job(world.task(task).job)
-    attempts = world.reader.job_attempts(job, now=world.now).recent
+    attempts = CallReader(world.reader).job_attempts(job, now=world.now).recent
     assert [(attempt.outcome, attempt.reason) for attempt in attempts if attempt.task == task] == [
         ("failed", "executor_error")
     ]

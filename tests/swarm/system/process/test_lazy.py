@@ -6,8 +6,6 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
-from rendezvous.apps.crawler.ledger.run_reader import RunReader
-from rendezvous.ledger.readers.lazy import LazyRunReader
 
 SCRIPT = """
 import socket, sys
@@ -31,7 +29,3 @@ httpx.main.main(["--help"])
 def test_httpx_keeps_its_trio_backend_and_its_command_line(tmp_path):
     with Scene(tmp_path) as scene:
         assert scene.start("script", [sys.executable, "-c", SCRIPT]).wait(TEST_TIMEOUT_S) == 0, scene.tails()
-
-
-def test_lazy_reader_has_every_query_of_the_crawler():
-    assert dir(LazyRunReader) == dir(RunReader)

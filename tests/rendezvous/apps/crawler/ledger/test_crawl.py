@@ -11,9 +11,11 @@ import pytest
 import uuid_utils
 
 from harness.ledger import ALICE, NOOP, World, check_consistency, new_task
+from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.apps.crawler.ledger.frontier.quotas import Quota
 from rendezvous.apps.crawler.ledger.operations import KIND
+from rendezvous.apps.crawler.ledger.run_reader import RunReader
 from rendezvous.ledger.models.ops import ArchiveTasks, Cancel, ChangeRules, Follow, LeaseRef, Submit, Sweep
 from rendezvous.ledger.state.request_options import SECRET_RETENTION_S
 from swarm.apps.crawler.extract.html_tree import HtmlPage
@@ -505,10 +507,12 @@ def test_archived_crawl_can_be_baseline(world: World) -> None:
     _archive(world)
     assert world.value("SELECT count(*) FROM archive") == 5
 
-    assert world.reader.sample_tasks(1)[0].url == f"{SITE}/"
-    assert world.reader.pages_before(first.job, [f"{SITE}/a", f"{SITE}/never"]).keys() == {f"{SITE}/a"}
-    holders = world.reader.find_holders(first.job, [f"{SITE}/a", f"{SITE}/never"])
-    assert [body["urls"] for body in world.reader.read_bodies(holders.values()).values()] == [[f"{SITE}/a"]]
+    assert RunReader(world.reader).sample_tasks(1)[0].url == f"{SITE}/"
+    assert CrawlReader(world.reader).pages_before(first.job, [f"{SITE}/a", f"{SITE}/never"]).keys() == {f"{SITE}/a"}
+    holders = CrawlReader(world.reader).find_holders(first.job, [f"{SITE}/a", f"{SITE}/never"])
+    assert [body["urls"] for body in CrawlReader(world.reader).read_bodies(holders.values()).values()] == [
+        [f"{SITE}/a"]
+    ]
     second = Crawl(world, since=first.job)
     second.run({"/": ["/a"]})
     _sweep_until_idle(world)
@@ -594,7 +598,7 @@ def test_cancelled_crawl_does_not_revisit(world: World) -> None:
 
 def test_since_last_selects_latest_finished_crawl_with_same_start(world: World) -> None:
     rules = CrawlRules(start=(f"{SITE}/",), since="last")
-    assert world.reader.crawl_before(rules, owner="owner") is None
+    assert CrawlReader(world.reader).crawl_before(rules, owner="owner") is None
     finished, cancelled, running = Crawl(world), Crawl(world), Crawl(world)
     while (page := finished.fetch()) is not None and page[1].task != finished.start:
         world.release(ALICE, page[1])
@@ -602,12 +606,15 @@ def test_since_last_selects_latest_finished_crawl_with_same_start(world: World) 
     finished.report_links(page[1])
     world.apply(Cancel(owner="owner", who="owner", job=cancelled.job))
 
-    assert world.reader.crawl_before(rules, owner="owner") == finished.job
-    assert world.reader.crawl_before(rules, owner="mallory") is None
-    assert world.reader.crawl_before(msgspec.structs.replace(rules, start=(f"{SITE}/a",)), owner="owner") is None
+    assert CrawlReader(world.reader).crawl_before(rules, owner="owner") == finished.job
+    assert CrawlReader(world.reader).crawl_before(rules, owner="mallory") is None
+    assert (
+        CrawlReader(world.reader).crawl_before(msgspec.structs.replace(rules, start=(f"{SITE}/a",)), owner="owner")
+        is None
+    )
     named = msgspec.structs.replace(rules, since=running.job)
-    assert world.reader.crawl_before(named, owner="owner") == running.job
-    assert world.reader.crawl_before(named, owner="mallory") is None
+    assert CrawlReader(world.reader).crawl_before(named, owner="owner") == running.job
+    assert CrawlReader(world.reader).crawl_before(named, owner="mallory") is None
 
 
 def test_explain_url_reports_gone_page(world: World) -> None:
@@ -616,10 +623,10 @@ def test_explain_url_reports_gone_page(world: World) -> None:
     assert page is not None
     world.complete(ALICE, page[1], is_gone=True)
 
-    explanation = world.reader.explain_url(f"{SITE}/", "owner")
+    explanation = CrawlReader(world.reader).explain_url(f"{SITE}/", "owner")
     assert explanation is not None
     assert explanation.message == "it was in a previous crawl but no longer exists"
-    assert not world.reader.pages_before(crawl.job, [f"{SITE}/"])
+    assert not CrawlReader(world.reader).pages_before(crawl.job, [f"{SITE}/"])
 
 
 def test_explain_url_reports_failed_page(world: World) -> None:
@@ -628,6 +635,6 @@ def test_explain_url_reports_failed_page(world: World) -> None:
     assert page is not None
     world.fail(ALICE, page[1], "http_4xx")
 
-    explanation = world.reader.explain_url(f"{SITE}/", "owner")
+    explanation = CrawlReader(world.reader).explain_url(f"{SITE}/", "owner")
     assert explanation is not None
     assert explanation.message == "it failed, http_4xx"

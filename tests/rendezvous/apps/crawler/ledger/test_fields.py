@@ -10,12 +10,14 @@ from harness.ledger import ALICE, CID, World, new_task
 from rendezvous.apps.crawler.ledger.field_stats import (
     MAX_RUNS,
     EndWarnings,
+    FieldReader,
     KeepFields,
     StoredFields,
     StoredWarning,
     pack_counts,
 )
 from rendezvous.apps.crawler.ledger.reviews import SaveReview
+from rendezvous.apps.crawler.ledger.run_reader import RunReader
 from rendezvous.apps.crawler.policy.field_counts import FieldCounts
 from swarm.wire import ROWS_LOST, FieldWarning, encode
 
@@ -48,33 +50,33 @@ def test_bad_run_is_not_a_baseline_until_accepted(world: World) -> None:
     reader, jobs = world.reader, []
     for number in (1, 2, 3):
         (task,) = world.submit(new_task(), name="weekly")
-        assert (reader.list_running_jobs(), reader.list_finished_runs([number])) == ({number}, {})
+        assert (RunReader(reader).list_running_jobs(), RunReader(reader).list_finished_runs([number])) == ({number}, {})
         world.complete(ALICE, world.claim(ALICE)[0])
         jobs.append(world.task(task).job)
     world.apply(SaveReview(job=2, run="weekly", warnings=(StoredWarning(job=2, field=ROWS_LOST, warning=PRICE),)))
-    last = reader.find_finished_job(jobs[2])
+    last = RunReader(reader).find_finished_job(jobs[2])
     assert last is not None
 
-    assert reader.find_baseline(last) == reader.find_finished_job(jobs[0])
-    assert reader.find_field_baseline(3, "weekly", "price") == FieldCounts()
+    assert RunReader(reader).find_baseline(last) == RunReader(reader).find_finished_job(jobs[0])
+    assert RunReader(reader).find_field_baseline(3, "weekly", "price") == FieldCounts()
     assert world.apply(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="repaired")) == 0
     world.apply(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="accepted"))
-    assert reader.find_baseline(last) == reader.find_finished_job(jobs[1])
-    assert [task.result for task in reader.sample_tasks(2)] == [CID]
+    assert RunReader(reader).find_baseline(last) == RunReader(reader).find_finished_job(jobs[1])
+    assert [task.result for task in RunReader(reader).sample_tasks(2)] == [CID]
 
 
 def test_warning_is_active_until_resolved_or_next_run(world: World) -> None:
     first = _run(world, 1, after=0)
-    assert [(job, warning.field, warning.since) for job, warning in world.reader.active_warnings(now=world.now)] == [
-        (first, "price", world.now)
-    ]
+    assert [
+        (job, warning.field, warning.since) for job, warning in FieldReader(world.reader).active_warnings(now=world.now)
+    ] == [(first, "price", world.now)]
     second = _run(world, 2, after=1)
-    assert [job for job, _ in world.reader.active_warnings(now=world.now)] == [second]
+    assert [job for job, _ in FieldReader(world.reader).active_warnings(now=world.now)] == [second]
 
     assert getattr(world.apply(EndWarnings(owner="dave", job=second, fields=("price",), how="accepted")), "code", None)
     assert world.apply(EndWarnings(owner="carol", job=second, fields=("price",), how="accepted")) == 1
-    assert world.reader.active_warnings(now=world.now) == []
-    view, baseline = world.reader.job(second), world.reader.fields_before(3, "weekly")
+    assert FieldReader(world.reader).active_warnings(now=world.now) == []
+    view, baseline = world.reader.job(second), FieldReader(world.reader).fields_before(3, "weekly")
     assert view is not None
     assert view.warnings == ()
     assert baseline is not None
@@ -87,11 +89,11 @@ def test_concurrent_check_by_second_root_is_ignored(world: World) -> None:
     world.apply(
         KeepFields(after=0, through=9, fields=(StoredFields(job=1, run="weekly", counts=pack_counts(FieldCounts())),))
     )
-    assert world.reader.last_checked_event() == 1
-    fields = world.reader.fields(job, "carol")
+    assert FieldReader(world.reader).last_checked_event() == 1
+    fields = FieldReader(world.reader).fields(job, "carol")
     assert fields is not None
     assert fields.pages == 1
-    assert world.reader.fields(job, "dave") is None
+    assert FieldReader(world.reader).fields(job, "dave") is None
 
 
 def test_old_runs_are_deleted(world: World) -> None:
@@ -103,15 +105,15 @@ def test_old_runs_are_deleted(world: World) -> None:
 
 def test_completed_pages_are_read_from_event_log(world: World) -> None:
     job = _run(world, 1, after=0)
-    last = world.reader.last_done(0)
-    (done,) = world.reader.done_after(0, last, 10)
-    (page,) = world.reader.done_pages([done[1]])
-    run = world.reader.field_runs([done[2]])[done[2]]
-    view = world.reader.task(world.reader.tasks_by_number([page.task])[0])
+    last = FieldReader(world.reader).last_done(0)
+    (done,) = FieldReader(world.reader).done_after(0, last, 10)
+    (page,) = FieldReader(world.reader).done_pages([done[1]])
+    run = FieldReader(world.reader).field_runs([done[2]])[done[2]]
+    view = world.reader.task(FieldReader(world.reader).tasks_by_number([page.task])[0])
 
     assert done[0] == last
     assert page.spec == {"extract": {"price": ".price"}}
     assert view is not None
     assert (view.urls, view.result) == ((page.url,), page.result)
     assert (run.id, run.warned, run.is_cancelled, run.counts.pages) == (job, frozenset({"price"}), False, 1)
-    assert world.reader.done_after(last, last, 10) == []
+    assert FieldReader(world.reader).done_after(last, last, 10) == []

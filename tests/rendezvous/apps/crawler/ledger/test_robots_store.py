@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from harness.ledger import ALICE
 from harness.sites import open_site, reply
-from rendezvous.apps.crawler.ledger.robots import RETENTION_S
+from rendezvous.apps.crawler.ledger.robots import RETENTION_S, RobotsReader
 from rendezvous.apps.crawler.robots.store import RobotsStore
 from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.ledger.ledger import open_ledger
@@ -38,6 +38,6 @@ async def test_stored_rules_are_shared_until_they_expire_or_the_root_restarts(da
 
             clock.now += RETENTION_S
             await store.flush()
-            assert list(ledger.reader.robots([site.url, other.url], since=0)) == [site.url]
-            assert ledger.reader.held_hosts(ALICE) == set()
-            assert not ledger.reader.has_seen_public_only()
+            assert list(RobotsReader(ledger.reader).robots([site.url, other.url], since=0)) == [site.url]
+            assert RobotsReader(ledger.reader).held_hosts(ALICE) == set()
+            assert not RobotsReader(ledger.reader).has_seen_public_only()

@@ -5,7 +5,7 @@ import pytest
 from harness.ledger import ALICE, BOB, CID, World, facts, new_task
 from rendezvous.api.operator.workers import id_of
 from rendezvous.apps.functions.api.calls import group_errors, summarize_calls
-from rendezvous.apps.functions.ledger.calls import RECENT_CALLS
+from rendezvous.apps.functions.ledger.calls import RECENT_CALLS, CallReader
 from rendezvous.dashboard.task_stream import build_task_stream
 from rendezvous.ledger.models.ops import DoneItem
 from swarm.content.manifest import ContentRef
@@ -42,7 +42,7 @@ def run(world, worker, seconds, error=None, *, is_retried=False):
 
 def summarize(world, job):
     view = world.reader.job(job)
-    attempts = world.reader.job_attempts(view, now=world.now)
+    attempts = CallReader(world.reader).job_attempts(view, now=world.now)
     return summarize_calls(world.reader, view, attempts, NAMES), attempts
 
 
@@ -74,7 +74,9 @@ def test_summary_has_each_workers_attempts(world):
         ("ImportError", "no scipy", 0, {"cellar": 1}),
     ]
     assert summary.errors[0].task == failed
-    assert group_errors(world.reader, world.reader.failed_calls("executor_error"), NAMES) == summary.errors[:1]
+    assert (
+        group_errors(world.reader, CallReader(world.reader).failed_calls("executor_error"), NAMES) == summary.errors[:1]
+    )
     assert [(entry.worker, entry.calls, entry.cores) for entry in world.reader.active_calls()] == [(ALICE, 1, 1)]
 
     chart = build_task_stream(attempts.recent, summary.workers, {})
@@ -138,7 +140,7 @@ def test_other_tasks_have_no_summary(world):
     world.fail(ALICE, *world.claim(ALICE), "executor_error")
 
     assert summarize(world, job)[0] == CallSummary()
-    assert world.reader.failed_calls("executor_error") == []
+    assert CallReader(world.reader).failed_calls("executor_error") == []
 
 
 def test_job_search_treats_wildcards_as_text(world):

@@ -14,6 +14,7 @@ from harness.ledger import (
     facts,
     new_task,
 )
+from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.apps.functions.ledger.code_senders import AllowCode, DenyCode
 from rendezvous.ledger.admin import BATCH
 from rendezvous.ledger.db.engine import open_engine
@@ -200,8 +201,8 @@ def test_job_records_its_bundles_until_it_is_deleted(world):
     world.apply(ALLOW)
     tasks = world.submit(bring(OTHER_CID), bring(OTHER_CID), bring("not a CID"), new_call(), job="job")
     tasks += world.submit(bring(CID), bring(OTHER_CID), job="job")
-    assert world.reader.list_bundles("job", limit=5) == [CID, OTHER_CID]
-    assert world.reader.list_bundles("job", limit=1) == [CID]
+    assert CallReader(world.reader).list_bundles("job", limit=5) == [CID, OTHER_CID]
+    assert CallReader(world.reader).list_bundles("job", limit=1) == [CID]
 
     world.cancel(*tasks)
     assert delete(world, "job") is None
