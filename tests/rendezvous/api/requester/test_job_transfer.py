@@ -381,3 +381,18 @@ async def test_export_reports_a_store_failure(
     ):
         await asyncio.to_thread(list, _download_export(api))
     assert "Unhandled exception" not in caplog.text
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        {"table": "job_fields", "run": "weekly", "counts": "bm90IHpsaWI="},
+        {"table": "crawl_trails", "digest": "digest", "trail": '{"depth": "deep"}'},
+    ],
+)
+async def test_line_with_damaged_crawler_data_is_rejected(old: ApiHarness, new: ApiHarness, row: Line) -> None:
+    await start(old.operator)
+    lines = await export(old)
+    lines[-1]["state"]["rows"] = [row]
+    (fault,) = (await load(new, lines))["faults"]
+    assert f"a row of {row['table']} is damaged" in fault["message"]
