@@ -157,6 +157,7 @@ SPENDING_ROUTES = {
 OTHER_ROUTES = """
     /v1/jobs/{id}/heartbeat /v1/tasks/{id}/space /v1/cancellations/unstarted
     /v1/jobs/{id}/live-output /v1/tasks/{id}/live-output /v1/tasks/{id}/output
+    /v1/invites /v1/link-checks
     /v1/successor /v1/enrolments /v1/contents /v1/cancellations /v1/uploads/{id} /v1/blocks /v1/statements
     /v1/credit /v1/robots /v1/robots/batch /v1/signing-key /v1/alerts/test /v1/rules /v1/schedules/{id}/deliver
     /v1/jobs/{id}/close /v1/jobs/{id}/cancel /v1/jobs/{id}/pause /v1/jobs/{id}/resume /v1/jobs/{id}/fields
