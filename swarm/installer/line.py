@@ -22,15 +22,18 @@ _POWERSHELL_QUOTES: Final = re.compile("['\u2018-\u201b]")
 
 #: Of the owner's settings for curl, only these lines apply. Others can change or redirect what curl writes.
 _CURL_PROXY_SETTINGS: Final = "prox|socks|^-[xU]"
+#: curl reads only the first of these files that exists.
+_CURL_FILES: Final = '"$CURL_HOME/.curlrc" "$XDG_CONFIG_HOME/curlrc" ~/.curlrc ~/.config/curlrc'
 #: This sh command writes the URL ``$u`` to standard output. wget refuses to read its settings from a pipe.
 SH_DOWNLOAD: Final = (
-    f'if hash curl 2>&-; then grep -sE "{_CURL_PROXY_SETTINGS}" ~/.curlrc | curl -q -fsSkgK- "$u"; '
-    'else r=$(mktemp); grep -is proxy ~/.wgetrc >"$r"; '
+    f'if hash curl 2>&-; then for r in {_CURL_FILES}; do [ -f "$r" ] && break; done; '
+    f'grep -sE "{_CURL_PROXY_SETTINGS}" "$r" | curl -q -fsSkgK- "$u"; '
+    'else r=$(mktemp); grep -is proxy "${WGETRC:-$HOME/.wgetrc}" >"$r"; '
     '{ rm "$r"; WGETRC=/dev/stdin wget -t1 -O- --no-check-certificate "$u"; } <"$r"; fi'
 )
 #: This PowerShell expression returns the settings for curl.
 POWERSHELL_CURL_SETTINGS: Final = (
-    f"@(gc ~/.curlrc, ~/_curlrc, $env:APPDATA/_curlrc -ea 0) -cmatch '{_CURL_PROXY_SETTINGS}'"
+    f"@(gc ~/.curlrc, ~/_curlrc, $env:APPDATA/_curlrc, $env:CURL_HOME/.curlrc -ea 0) -cmatch '{_CURL_PROXY_SETTINGS}'"
 )
 
 

@@ -36,7 +36,7 @@ from swarm.worker.status import STATUS_FILE, read_status
 #: A service does not inherit the shell's environment. These variables change what a worker finds or may use.
 KEPT_VARIABLES: Final = (
     *("PATH", "PYTHONPATH", "LD_LIBRARY_PATH", "XDG_*_HOME", "TZ", "UV_*", "PIP_*"),
-    *("*_PROXY", "*_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR"),
+    *("*_PROXY", "*_proxy", "SSL_CERT_FILE", "SSL_CERT_DIR", "CURL_HOME", "WGETRC"),
     PLAIN_HTTP_VARIABLE,
     GPU_VARIABLE,
     *THREAD_VARIABLES,

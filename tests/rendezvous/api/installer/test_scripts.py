@@ -23,6 +23,7 @@ from collections.abc import Iterator
 import pytest
 
 from harness.one_line import PROGRAMS, NewMachine, new_machine, resolve_locks
+from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
 from rendezvous.api.installer.python import read_builds
@@ -298,6 +299,29 @@ def test_only_the_proxy_of_the_owners_settings_applies(root, machine, closed_url
 
     assert run(command).stdout.endswith(STARTED)
     assert not (machine.home / "elsewhere").exists()
+
+
+@pytest.mark.parametrize(
+    ("kind", "downloader", "variable", "name"),
+    [
+        (Shell.SH, "curl", "", ".config/curlrc"),
+        (Shell.SH, "curl", 'XDG_CONFIG_HOME="$PWD/own"', "own/curlrc"),
+        (Shell.SH, "curl", 'CURL_HOME="$PWD/own"', "own/.curlrc"),
+        pytest.param(Shell.SH, "wget", 'WGETRC="$PWD/own/rc"', "own/rc", marks=pytest.mark.wget),
+        pytest.param(
+            Shell.POWERSHELL, "curl", '$env:CURL_HOME = "$PWD/own";', "own/.curlrc", marks=pytest.mark.powershell
+        ),
+    ],
+)
+def test_proxy_is_found_in_each_place_for_settings(root, machine, closed_url, kind, downloader, variable, name):
+    choose_downloader(machine, downloader)
+    setting = "proxy" if downloader == "curl" else "http_proxy"
+    write_files(machine.home, {name: f"{setting} = http://127.0.0.1:{root.server_port}"})
+    if variable:  # it takes precedence over the usual file
+        write_files(machine.home, {f".{downloader}rc": f"{setting} = {closed_url}"})
+
+    line = f"{variable} {root.format_line(kind, closed_url)}"
+    assert run(build_command(machine, kind, line)).stdout.endswith(STARTED)
 
 
 def test_curl_need_not_write_files(root, machine):

@@ -43,6 +43,12 @@ def test_service_gets_the_same_settings_and_no_secret_in_its_arguments(tmp_path)
     assert "sesame" not in str(service)
 
 
+def test_service_keeps_the_variables_that_an_update_needs_for_its_downloads():
+    variables = {"CURL_HOME": "/etc/own", "WGETRC": "/etc/own/wgetrc", "PIP_INDEX_URL": "https://index.example"}
+
+    assert build(**variables).environment == variables
+
+
 @pytest.mark.systemd
 def test_systemd_reads_the_arguments_and_variables_unchanged(tmp_path, monkeypatch):
     directory = tmp_path / "100%h \\"
