@@ -36,18 +36,22 @@ choose_python() {
 
 # Succeed if the worker's options ask for a sandbox.
 needs_sandbox() {
-    accepts_code=false
+    accepts_code=${SWARM_ACCEPT_CODE:-off}
     sandbox=${SWARM_SANDBOX:-on}
     previous=
     for word; do
-        [ "$previous" != --sandbox ] || sandbox=$word
+        case "$previous $word" in
+            "--sandbox "[!-]*) sandbox=$word ;;
+            "--accept-code "[!-]*) accepts_code=$word ;;
+        esac
         case $word in
             --sandbox=*) sandbox=${word#*=} ;;
-            --accept-code | --accept-code-from*) accepts_code=true ;;
+            --accept-code=*) accepts_code=${word#*=} ;;
+            --accept-code | --accept-code-from*) accepts_code=on ;;
         esac
         previous=$word
     done
-    $accepts_code && [ "$sandbox" = on ]
+    [ "$accepts_code" = on ] && [ "$sandbox" = on ]
 }
 
 # Arguments: a file below /proc/sys, and a value.
@@ -81,6 +85,13 @@ check_namespaces() {
         "options, which weaken its isolation:" \
         "  --security-opt seccomp=unconfined --security-opt apparmor=unconfined" \
         "  --security-opt systempaths=unconfined"
+}
+
+# The root's Python includes bubblewrap only for x86-64, because conda-forge has no other build.
+check_bubblewrap() {
+    [ "$system" = "Linux x86_64" ] || bwrap --help 2>&1 | grep -q -e --disable-userns ||
+        fail "sent code needs bubblewrap 0.8 or later" \
+            "the root supplies it only for x86-64, so install your system's package:" "  sudo apt install bubblewrap"
 }
 
 check_directory() {
@@ -156,6 +167,7 @@ done
 choose_python
 if [ "$(uname -s)" = Linux ] && needs_sandbox "$@"; then
     check_namespaces
+    check_bubblewrap
 fi
 python_name=python-$(printf %.12s "$python_sha256")
 # The temporary directory is also a lock, which works across the hosts that share a home.

@@ -72,7 +72,7 @@ exec "$@"
 """
 _CHECK_TIMEOUT_S: Final = 60.0
 _INSTALL_HINT: Final = (
-    "install it with 'sudo apt install bubblewrap', or without root with "
+    "install it with 'sudo apt install bubblewrap', or on x86-64 without root with "
     "'micromamba create -p ~/bwrap -c conda-forge bubblewrap', and put ~/bwrap/bin first on PATH"
 )
 _NAMESPACE_HINT: Final = "it needs bubblewrap 0.8 or later, and user namespaces, which most containers forbid"

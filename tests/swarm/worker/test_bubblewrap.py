@@ -1,7 +1,11 @@
-"""The choice between two copies of bubblewrap."""
+"""The choice between two copies of bubblewrap, and the advice if it does not start."""
+
+import subprocess
+import sys
 
 import pytest
 
+from swarm.process import apparmor
 from swarm.worker.code.bubblewrap import choose_bubblewrap
 
 
@@ -24,3 +28,27 @@ def test_a_system_without_bubblewrap_uses_the_bundled_copy_if_there_is_one(tmp_p
     assert choose_bubblewrap(None, bundled) is None
     bundled.touch()
     assert choose_bubblewrap(None, bundled) == str(bundled)
+
+
+CHECK_SANDBOX = """
+from swarm.errors import ConfigurationError
+from swarm.worker.code.sandbox import Sandbox
+
+try:
+    Sandbox().check()
+except ConfigurationError as error:
+    print(error.hint)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.sandbox
+@pytest.mark.parametrize("is_restrictive", [False, True])
+def test_failed_sandbox_names_apparmor_only_if_it_restricts_namespaces(is_restrictive):
+    # In new namespaces, this imitates the setting. With a part of /proc covered, no sandbox can mount its own.
+    setting = f"echo {is_restrictive:d} >/proc/sys/kernel/apparmor_restrict_unprivileged_userns"
+    script = f'mount -t tmpfs none /proc/sys/kernel && {setting} && exec "$0" -c "$1"'
+    hint = subprocess.check_output(["unshare", "-Urm", "sh", "-c", script, sys.executable, CHECK_SANDBOX], text=True)
+
+    assert "--sandbox off" in hint
+    assert hint.startswith(apparmor.REMEDY) == is_restrictive

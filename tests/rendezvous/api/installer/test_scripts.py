@@ -313,7 +313,7 @@ def test_only_the_proxy_of_the_owners_settings_applies(root, machine, closed_url
         ),
     ],
 )
-def test_proxy_is_found_in_each_place_for_settings(root, machine, closed_url, kind, downloader, variable, name):
+def test_proxy_is_found_in_each_place_for_settings(root, machine, closed_url, *, kind, downloader, variable, name):
     choose_downloader(machine, downloader)
     setting = "proxy" if downloader == "curl" else "http_proxy"
     write_files(machine.home, {name: f"{setting} = http://127.0.0.1:{root.server_port}"})
@@ -401,7 +401,10 @@ def test_forbidden_namespaces_are_reported_before_any_download(root, machine, re
         ("--name pc", False),
         ("--accept-code --sandbox off", False),
         ("--sandbox=no --accept-code", False),
+        ("--accept-code off", False),
         ("--accept-code --sandbox on", True),
+        ("--accept-code=on --name pc", True),
+        ("--sandbox --accept-code --name pc", True),
         ("--accept-code-from=ada", True),
     ],
 )
@@ -418,6 +421,20 @@ def test_system_that_allows_a_sandbox_raises_no_alarm(root, machine):
     machine.add_program("unshare", "exit 1")  # as with an AppArmor profile for bubblewrap alone
     machine.link_program("bwrap")
     assert STARTED in run(machine.build_command(f"{root.format_line(Shell.SH)} --accept-code")).stdout
+
+
+@pytest.mark.sandbox
+def test_missing_bubblewrap_is_reported_before_any_download_on_arm(root, machine):
+    machine.add_program("uname", "case $1 in -s) echo Linux ;; *) echo Linux aarch64 ;; esac")
+    command = machine.build_command(f"{root.format_line(Shell.SH)} --accept-code")
+    assert run(command).stdout.endswith("  sudo apt install bubblewrap\n")
+
+    machine.add_program("bwrap", "echo --unshare-user")  # the help of an old version
+    assert "needs bubblewrap 0.8 or later" in run(command).stdout
+    assert os.listdir(machine.home) == []
+
+    machine.link_program("bwrap")
+    assert STARTED in run(command).stdout
 
 
 @pytest.mark.powershell
