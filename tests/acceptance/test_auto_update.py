@@ -20,6 +20,7 @@ import pytest
 from harness.one_line import NewMachine, copy_packages, new_machine, resolve_locks
 from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD, paying_on
+from harness.preloaded import run
 from harness.scene import PROJECT, ChildProcess, Root, Scene, noop, until
 from harness.services.hardhat import running_hardhat
 from harness.services.kubo import running_kubo
@@ -285,6 +286,18 @@ def test_old_version_stays_if_the_update_is_unsigned_older_altered_or_broken(mac
     owner.start()
     owner.wait_for_version(NEW)
     run_task(root, owner.process)
+
+
+def test_trial_passes_while_the_swarm_is_paused_and_the_version_is_unapproved(scene):
+    """An operator who follows the guide to upgrading leaves the root in this state."""
+    root = scene.root(*ROOT_OPTIONS)
+    for command in (("pause",), ("approve-version", "worker", "0.0.1")):
+        run("swarm-root", *command, "--why", "upgrade", "--data", str(root.data)).check_returncode()
+    options = ("--p2p", "off", "--data", str(scene.directory / "worker"), "--trial=on")
+
+    trial = scene.start("trial", ["swarm-worker", root.join_link, *options])
+
+    assert trial.wait(TEST_TIMEOUT_S) == 0, trial.tail()
 
 
 def test_update_is_undone_after_a_stop_a_kill_or_an_outage_and_then_repeated(machine, scene):
