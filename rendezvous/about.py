@@ -17,11 +17,13 @@ log = structlog.get_logger()
 MAX_CHARACTERS: Final = 2_000
 #: Leaves room for any encoding and indentation.
 _MAX_BYTES: Final = 64 * 1024
+#: A blank line, or the start of an item of a list.
+_BREAK: Final = re.compile(r"\n\s*\n|\n(?= *(?:[-*•]|\d\.) )")
 _AS_UTF8: Final = "save it as plain text (UTF-8)"
 
 
 def read_about(path: Path | None) -> tuple[str, ...]:
-    """Return the paragraphs of a file, which blank lines separate.
+    """Return the paragraphs of a file. Each item of a list is one.
 
     Raises:
         ConfigurationError: The file is unreadable, empty, too long or not plain text.
@@ -35,7 +37,7 @@ def read_about(path: Path | None) -> tuple[str, ...]:
         raise ConfigurationError(
             f"cannot read --about {path}: {exc.strerror}", hint="pass the path of a text file"
         ) from exc
-    blocks = re.split(r"\n\s*\n", "\n".join(_decode(data, path).splitlines()))
+    blocks = re.split(_BREAK, "\n".join(_decode(data, path).splitlines()))
     paragraphs = tuple(" ".join(block.split()) for block in blocks if block.strip())
     if len(data) > _MAX_BYTES or sum(map(len, paragraphs)) > MAX_CHARACTERS:
         raise ConfigurationError(f"--about {path} is too long", hint=f"shorten it to {MAX_CHARACTERS:,} characters")

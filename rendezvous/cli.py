@@ -446,10 +446,12 @@ def _describe_start(link: str, *, is_local: bool, is_compute: bool) -> list[str]
 
     if not is_compute:
         return [] if is_local else describe_lines(link)
+    allow = "To let a requester send code, run:\n  swarm-root code allow NAME"
     if is_local:
-        return [f"To start a worker that runs code, run:\n  {shlex.join(['swarm-worker', link])} {COMPUTE_OPTIONS}"]
+        command = shlex.join(["swarm-worker", link])
+        return [f"To start a worker that runs code, run:\n  {command} {COMPUTE_OPTIONS}", allow]
     line = build_line(Shell.SH, parse_join_link(link).url, link)
-    return [f"To install and start a worker that runs code, on Linux only, run:\n  {line} {COMPUTE_OPTIONS}"]
+    return [f"To install and start a worker that runs code, on Linux only, run:\n  {line} {COMPUTE_OPTIONS}", allow]
 
 
 @cli.group()

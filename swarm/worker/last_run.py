@@ -1,4 +1,4 @@
-"""The options of a worker's last run. They are not applied again, so a start that lacks some gets a warning."""
+"""The options of a worker's last run. A start that lacks some of them gets a warning."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def record_options(directory: Path, options: Mapping[str, str]) -> None:
     previous = read_options(directory)
     missing = [text for option, text in previous.items() if text and option not in options]
     if missing:
-        todo = "options are not saved between runs; if you still want these, pass them again"
+        todo = "if you still want these options, pass them again"
         log.warning("options_missing", options=" ".join(missing), todo=todo)
     if options != previous:
         with contextlib.suppress(OSError):  # a full disk is reported elsewhere

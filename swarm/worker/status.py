@@ -109,6 +109,7 @@ class WorkerStatus(msgspec.Struct, frozen=True, kw_only=True):
     tasks_by_gossip: int = 0
     credit: CreditView | None = None
     faults: tuple[Stall, ...] = ()
+    updates_itself: bool = False
 
     def as_stopped(self) -> WorkerStatus:
         """Return the part of the status that remains true after the worker has exited."""

@@ -134,6 +134,7 @@ class StatusSource:
         return msgspec.structs.replace(
             status,
             version=__version__,
+            updates_itself=self._settings.auto_update,
             credit=self._get_credit(),
             faults=self._machine.faults,
             jobs=() if children is None else tuple(self._list_jobs(children)),

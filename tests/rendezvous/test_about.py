@@ -17,6 +17,13 @@ def test_paragraphs_are_the_same_however_the_file_is_saved(tmp_path, encoding, n
     assert read_about(path) == ("Zoë\u2019s lab transcribes the archives of a café in Besançon.", "It costs 0 €.")
 
 
+def test_items_of_a_list_stay_apart(tmp_path):
+    path = tmp_path / "about.txt"
+    path.write_text("Contact:\n- Mail, which is\n  read daily\n- Web\n")
+
+    assert read_about(path) == ("Contact:", "- Mail, which is read daily", "- Web")
+
+
 @pytest.mark.parametrize(
     ("content", "message"),
     [

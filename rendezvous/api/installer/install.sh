@@ -157,8 +157,9 @@ case $home in /*) ;; *) fail "HOME and XDG_DATA_HOME must be absolute paths" ;; 
 printf '%s\n' \
     "This installs a Task swarm worker from $root" \
     "It trusts that root's operator with your account: the software is their copy." \
-    "The worker fetches web pages for their swarm over your connection, and talks to" \
-    "its other workers. It runs their programs only with --accept-code." \
+    "The worker talks to their swarm's other workers. Unless you pass --crawl off," \
+    "it fetches web pages over your connection. It runs their programs only with" \
+    "--accept-code." \
     "Press Ctrl-C to stop. The installation needs no root privileges, and goes in:" \
     "  $home"
 for program in grep gzip tar; do

@@ -191,6 +191,8 @@ def describe_usage(status: WorkerStatus) -> Iterator[str]:
     """Say whose code the worker accepts, and what each job and the whole worker use."""
     if status.code_senders:
         yield f"It accepts code from {', '.join(status.code_senders)}."
+    if status.updates_itself:
+        yield "It installs the updates that the swarm's key has signed (--auto-update)."
     if status.left_jobs:
         yield f"It has left {number_of(status.left_jobs, 'job')} that paid less than --min-wage."
     for job in status.jobs:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import importlib.util
 import os
-import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,7 +15,7 @@ import click
 from swarm import __version__
 from swarm.cli.worker import program
 from swarm.cli.worker.installation import UNDO_FILE, remove_old_versions
-from swarm.cli.worker.options import load_settings
+from swarm.cli.worker.options import has_options, keep_last_options, load_settings
 from swarm.errors import ConfigurationError, DirectoryLocked, SwarmError
 from swarm.formatting import shell
 from swarm.installer.line import quote_for_powershell
@@ -62,7 +61,7 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
     link, options = parsed
     (home / UNDO_FILE).unlink(missing_ok=True)  # the owner's installation replaces an update that was killed
     directory = load_settings(options).data.expanduser().resolve()
-    keeps_options = not _has_options(options) and _is_member(directory, link)
+    keeps_options = not has_options(options) and _is_member(directory, link)
     supervisor = find_supervisor(directory)
     has_service = supervisor.path.exists()
     if keeps_options and runs_installation(supervisor.path, home):
@@ -72,9 +71,8 @@ def finish_installation(home: Path, arguments: Sequence[str]) -> list[str] | Non
         _check_stopped(directory)
     if not has_service and not list_other_processes(home):
         remove_old_versions(home)
-    if keeps_options and (kept := _read_last_options(directory)):
-        click.echo(f"Keeping the options of the last run: {shell.join(kept)}")
-        given += kept
+    if keeps_options:
+        given += keep_last_options(directory)
     return [_SERVICE_COMMAND, *given] if has_service or _SERVICE_OPTION in arguments else given
 
 
@@ -106,28 +104,12 @@ def _parse(arguments: Sequence[str]) -> tuple[str, dict[str, Any]] | None:
     return options.pop("link") or "", options
 
 
-def _has_options(options: dict[str, Any]) -> bool:
-    return any(value for name, value in options.items() if name != "data")
-
-
 def _is_member(directory: Path, link: str) -> bool:
     from swarm.api.credentials import read_membership
     from swarm.protocol.signing import parse_join_link
 
     member = read_membership(directory)
     return member is not None and member.key_id == parse_join_link(link).key_id
-
-
-def _read_last_options(directory: Path) -> list[str]:
-    """Return the options of the last run. Secrets were not saved, so the worker reports those as missing."""
-    from swarm.worker.last_run import read_options
-
-    arguments = []
-    for text in read_options(directory).values():
-        words = shlex.split(text)
-        if shell.join(words) == text:  # neither a secret's placeholder, nor quoting that shlex misreads
-            arguments += words
-    return arguments
 
 
 def runs_installation(service_file: Path, home: Path) -> bool:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Final
 
 import attrs
+import click
 
 from swarm.formatting import shell
 from swarm.process.command_line import setting_option
@@ -28,6 +31,26 @@ def load_settings(given: Mapping[str, Any]) -> WorkerSettings:
 
 def has_default_data(given: Mapping[str, Any]) -> bool:
     return given.get("data") is None and "SWARM_DATA" not in os.environ
+
+
+def has_options(given: Mapping[str, Any]) -> bool:
+    return any(value for name, value in given.items() if name != "data")
+
+
+def keep_last_options(directory: Path) -> list[str]:
+    """Announce and return the last run's arguments, except secrets and those that the environment now sets."""
+    from swarm.worker.last_run import read_options
+
+    overridden = {setting.option for setting in declared(WorkerSettings) if setting.variable in os.environ}
+    arguments = []
+    for option, text in read_options(directory).items():
+        words = shlex.split(text)
+        is_exact = shell.join(words) == text  # neither a secret's placeholder, nor quoting that shlex misreads
+        if is_exact and option not in overridden:
+            arguments += words
+    if arguments:
+        click.echo(f"Keeping the options of the last run: {shell.join(arguments)}")
+    return arguments
 
 
 def list_arguments(setting: Declared, given: Mapping[str, Any], environment: Mapping[str, str]) -> list[str]:

@@ -20,7 +20,14 @@ from typing import Any, Final
 import click
 
 from swarm import __version__
-from swarm.cli.worker.options import data_option, describe_options, has_default_data, load_settings
+from swarm.cli.worker.options import (
+    data_option,
+    describe_options,
+    has_default_data,
+    has_options,
+    keep_last_options,
+    load_settings,
+)
 from swarm.errors import ApiError, DirectoryLocked, SwarmError, UnreachableError
 from swarm.model import RefusalCode
 from swarm.process.arguments import hide_arguments
@@ -181,12 +188,15 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     It also fetches web pages, and runs the installed functions that you name with --tasks.
 
     LINK is the join link from the swarm's operator. Pass - to read the link from stdin, which hides it from process
-    listings. Without LINK, the worker rejoins its last swarm.
+    listings. Without LINK, the worker rejoins its last swarm. On a terminal, it then also keeps the options of its last
+    run, unless you give others.
     """
     if discover and link is not None:
         raise click.UsageError("--discover and LINK cannot be used together")
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
+    if link is None and not discover:
+        options = _recall_options(options)
     settings = load_settings(options)
     warn_about_comments(WorkerSettings, ENVIRONMENT_PREFIX)
     described = None
@@ -241,6 +251,15 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
     )
     with _explain_refusal(settings, say):
         _run_worker(start_worker, settings, link, options, say)
+
+
+def _recall_options(given: dict[str, Any]) -> dict[str, Any]:
+    """Repeat the last run for a person who gives no options. A script or service must be able to withdraw one."""
+    if has_options(given) or not os.isatty(0):
+        return given
+    arguments = keep_last_options(load_settings(given).data.expanduser())
+    kept = worker.make_context("swarm-worker", arguments).params
+    return {name: value or kept[name] for name, value in given.items()}
 
 
 def _run_worker(

@@ -75,7 +75,8 @@ async def test_command_prints_one_line_for_computing(tmp_path, capsys, url, prog
     out, err = capsys.readouterr()
 
     (link,) = out.splitlines()
-    _, line = err.splitlines()
+    _, line, _, allow = err.splitlines()
+    assert allow == "  swarm-root code allow NAME"
     words = shlex.split(line)
     assert (words[0], words[-4:]) == (program, [link, "--accept-code", "--crawl", "off"])
     assert parse_join_link(link).invite.startswith("compute-")

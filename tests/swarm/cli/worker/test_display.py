@@ -11,6 +11,7 @@ from swarm.cli.worker.display import (
     NEWS_INTERVAL_S,
     WorkerDisplay,
     describe_arrivals,
+    describe_usage,
     describe_worker_event,
     format_status_line,
 )
@@ -127,6 +128,11 @@ def test_status_of_a_worker_that_reports_nothing(tmp_path, capsys, damage, expec
     assert capsys.readouterr().out.startswith(expected)
     assert main(["status", "--data", str(tmp_path)]) == 1  # as after a kill
     assert capsys.readouterr().out == "The worker is not running.\n"
+
+
+def test_status_says_that_the_worker_updates_itself() -> None:
+    assert "--auto-update" not in "".join(describe_usage(IDLE))
+    assert "--auto-update" in "".join(describe_usage(replace(IDLE, updates_itself=True)))
 
 
 def test_status_counts_the_tasks_that_arrived_by_gossip() -> None:
