@@ -135,6 +135,7 @@ class StatusSource:
         return msgspec.structs.replace(
             status,
             version=__version__,
+            updates_itself=self._settings.auto_update,
             credit=self._credit.credit,
             faults=self._machine.faults,
             jobs=tuple(job for usage in usages for job in usage.jobs),

@@ -36,18 +36,22 @@ choose_python() {
 
 # Succeed if the worker's options ask for a sandbox.
 needs_sandbox() {
-    accepts_code=false
+    accepts_code=${SWARM_ACCEPT_CODE:-off}
     sandbox=${SWARM_SANDBOX:-on}
     previous=
     for word; do
-        [ "$previous" != --sandbox ] || sandbox=$word
+        case "$previous $word" in
+            "--sandbox "[!-]*) sandbox=$word ;;
+            "--accept-code "[!-]*) accepts_code=$word ;;
+        esac
         case $word in
             --sandbox=*) sandbox=${word#*=} ;;
-            --accept-code | --accept-code-from*) accepts_code=true ;;
+            --accept-code=*) accepts_code=${word#*=} ;;
+            --accept-code | --accept-code-from*) accepts_code=on ;;
         esac
         previous=$word
     done
-    $accepts_code && [ "$sandbox" = on ]
+    [ "$accepts_code" = on ] && [ "$sandbox" = on ]
 }
 
 # Arguments: a file below /proc/sys, and a value.
@@ -81,6 +85,13 @@ check_namespaces() {
         "options, which weaken its isolation:" \
         "  --security-opt seccomp=unconfined --security-opt apparmor=unconfined" \
         "  --security-opt systempaths=unconfined"
+}
+
+# The root's Python includes bubblewrap only for x86-64, because conda-forge has no other build.
+check_bubblewrap() {
+    [ "$system" = "Linux x86_64" ] || bwrap --help 2>&1 | grep -q -e --disable-userns ||
+        fail "sent code needs bubblewrap 0.8 or later" \
+            "the root supplies it only for x86-64, so install your system's package:" "  sudo apt install bubblewrap"
 }
 
 check_directory() {
@@ -146,8 +157,9 @@ case $home in /*) ;; *) fail "HOME and XDG_DATA_HOME must be absolute paths" ;; 
 printf '%s\n' \
     "This installs a Task swarm worker from $root" \
     "It trusts that root's operator with your account: the software is their copy." \
-    "The worker fetches web pages for their swarm over your connection, and talks to" \
-    "its other workers. It runs their programs only with --accept-code." \
+    "The worker talks to their swarm's other workers. Unless you pass --crawl off," \
+    "it fetches web pages over your connection. It runs their programs only with" \
+    "--accept-code." \
     "Press Ctrl-C to stop. The installation needs no root privileges, and goes in:" \
     "  $home"
 for program in grep gzip tar; do
@@ -156,6 +168,7 @@ done
 choose_python
 if [ "$(uname -s)" = Linux ] && needs_sandbox "$@"; then
     check_namespaces
+    check_bubblewrap
 fi
 python_name=python-$(printf %.12s "$python_sha256")
 # The temporary directory is also a lock, which works across the hosts that share a home.

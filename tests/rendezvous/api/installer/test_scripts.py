@@ -23,6 +23,7 @@ from collections.abc import Iterator
 import pytest
 
 from harness.one_line import PROGRAMS, NewMachine, new_machine, resolve_locks
+from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
 from rendezvous.api.installer.python import read_builds
@@ -300,6 +301,29 @@ def test_only_the_proxy_of_the_owners_settings_applies(root, machine, closed_url
     assert not (machine.home / "elsewhere").exists()
 
 
+@pytest.mark.parametrize(
+    ("kind", "downloader", "variable", "name"),
+    [
+        (Shell.SH, "curl", "", ".config/curlrc"),
+        (Shell.SH, "curl", 'XDG_CONFIG_HOME="$PWD/own"', "own/curlrc"),
+        (Shell.SH, "curl", 'CURL_HOME="$PWD/own"', "own/.curlrc"),
+        pytest.param(Shell.SH, "wget", 'WGETRC="$PWD/own/rc"', "own/rc", marks=pytest.mark.wget),
+        pytest.param(
+            Shell.POWERSHELL, "curl", '$env:CURL_HOME = "$PWD/own";', "own/.curlrc", marks=pytest.mark.powershell
+        ),
+    ],
+)
+def test_proxy_is_found_in_each_place_for_settings(root, machine, closed_url, *, kind, downloader, variable, name):
+    choose_downloader(machine, downloader)
+    setting = "proxy" if downloader == "curl" else "http_proxy"
+    write_files(machine.home, {name: f"{setting} = http://127.0.0.1:{root.server_port}"})
+    if variable:  # it takes precedence over the usual file
+        write_files(machine.home, {f".{downloader}rc": f"{setting} = {closed_url}"})
+
+    line = f"{variable} {root.format_line(kind, closed_url)}"
+    assert run(build_command(machine, kind, line)).stdout.endswith(STARTED)
+
+
 def test_curl_need_not_write_files(root, machine):
     """The snap of curl may not write in hidden directories, even through an inherited descriptor."""
     check = 'case " $* " in *" -o "*) exit 23; esac; [ -p /dev/stdout ] || exit 23'
@@ -377,7 +401,10 @@ def test_forbidden_namespaces_are_reported_before_any_download(root, machine, re
         ("--name pc", False),
         ("--accept-code --sandbox off", False),
         ("--sandbox=no --accept-code", False),
+        ("--accept-code off", False),
         ("--accept-code --sandbox on", True),
+        ("--accept-code=on --name pc", True),
+        ("--sandbox --accept-code --name pc", True),
         ("--accept-code-from=ada", True),
     ],
 )
@@ -394,6 +421,20 @@ def test_system_that_allows_a_sandbox_raises_no_alarm(root, machine):
     machine.add_program("unshare", "exit 1")  # as with an AppArmor profile for bubblewrap alone
     machine.link_program("bwrap")
     assert STARTED in run(machine.build_command(f"{root.format_line(Shell.SH)} --accept-code")).stdout
+
+
+@pytest.mark.sandbox
+def test_missing_bubblewrap_is_reported_before_any_download_on_arm(root, machine):
+    machine.add_program("uname", "case $1 in -s) echo Linux ;; *) echo Linux aarch64 ;; esac")
+    command = machine.build_command(f"{root.format_line(Shell.SH)} --accept-code")
+    assert run(command).stdout.endswith("  sudo apt install bubblewrap\n")
+
+    machine.add_program("bwrap", "echo --unshare-user")  # the help of an old version
+    assert "needs bubblewrap 0.8 or later" in run(command).stdout
+    assert os.listdir(machine.home) == []
+
+    machine.link_program("bwrap")
+    assert STARTED in run(command).stdout
 
 
 @pytest.mark.powershell
