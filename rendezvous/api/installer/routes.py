@@ -16,6 +16,7 @@ from rendezvous.api.resources import ApiServer
 from swarm.installer.line import SIGNATURE_HEADER, Shell, build_signed_data
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.signing import sign
+from swarm.system.downloads.errors import DownloadError
 
 SCRIPT_TYPE: Final = "text/plain"
 ARCHIVE_TYPE: Final = "application/gzip"
@@ -53,8 +54,6 @@ async def download_python(server: ApiServer, call: Call) -> web.StreamResponse |
 
     The root gets each build from conda-forge when it is first requested, and keeps it in its cache.
     """
-    from swarm.system.downloads.files import DownloadError  # slow to import
-
     build = find_build(call.path("digest"))
     if build is None:
         return Refusal(RefusalCode.NOT_FOUND, "this root has other builds of Python; see /join to upgrade")

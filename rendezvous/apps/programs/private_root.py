@@ -38,7 +38,7 @@ from swarm.apps.programs.private_directories import INPUTS
 from swarm.model import JobId, Role
 from swarm.protocol.identity import is_locked
 from swarm.protocol.signing import JoinLink, format_join_link
-from swarm.system.downloads.files import DownloadUnavailable
+from swarm.system.downloads.errors import DownloadUnavailable
 from swarm.system.net.bind import Bind
 from swarm.system.process.logs import configure
 

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import SplitResult, unquote, urlsplit
 
-from swarm.errors import SwarmError
 from swarm.system.downloads.cache import UNWRITABLE_ERRNOS, remove_expired, use_cache
+from swarm.system.downloads.errors import DownloadError, DownloadUnavailable
 from swarm.system.downloads.indexes import Indexes
 from swarm.system.downloads.resumable import Opener, locate_part, resume_download
 from swarm.system.net.certificates import trust_certificates
@@ -33,14 +33,6 @@ _BUSY_STATUSES: Final = (HTTPStatus.REQUEST_TIMEOUT, HTTPStatus.TOO_MANY_REQUEST
 #: A server that has just used up those attempts gets one for each further file, or a long lock would take minutes.
 _DOWN_S: Final = 60.0
 _down_until: Final[dict[str, float]] = {}
-
-
-class DownloadError(SwarmError):
-    """A file cannot be downloaded."""
-
-
-class DownloadUnavailable(DownloadError):
-    """A download keeps failing, but may succeed later."""
 
 
 def locate_cache() -> Path:

@@ -24,6 +24,7 @@ from swarm.apps.programs.hosts.supplies import Supplies
 from swarm.apps.programs.hosts.trust import find_added_host
 from swarm.apps.programs.hosts.uplink import Upload
 from swarm.errors import SwarmError
+from swarm.system.downloads.errors import DownloadError, DownloadUnavailable
 
 if TYPE_CHECKING:
     from swarm.apps.programs.hosts.file_server import FileServer
@@ -91,7 +92,7 @@ class Hub:
         Raises:
             DownloadUnavailable: Its index keeps failing.
         """
-        from swarm.system.downloads.files import DownloadError, DownloadUnavailable, ensure_wheel
+        from swarm.system.downloads.files import ensure_wheel
 
         if sha256 not in self._wheels:
             return None

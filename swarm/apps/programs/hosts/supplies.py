@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from swarm.apps.programs.hosts import sameness
 from swarm.apps.programs.hosts.client import get_own_installation
 from swarm.apps.programs.hosts.shell import HostError
-from swarm.system.downloads.files import DownloadError
+from swarm.system.downloads.errors import DownloadError
 from swarm.system.platform.files import read_umask
 
 if TYPE_CHECKING:

@@ -15,7 +15,8 @@ import pytest
 from swarm.apps.functions.distributions import normalize_name
 from swarm.apps.programs.hosts import archives
 from swarm.apps.programs.hosts.workspace import open_workspace
-from swarm.system.downloads.files import DownloadError, download, ensure_cached
+from swarm.system.downloads.errors import DownloadError
+from swarm.system.downloads.files import download, ensure_cached
 
 #: These packages are optional, and are imported only because this environment has them.
 OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
