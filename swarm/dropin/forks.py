@@ -143,10 +143,11 @@ def count_read_without_keepers() -> float:
 
 
 def _read_counts(pid: int) -> tuple[int, int]:
-    """Return the bytes that a process has read and written. The first includes what this has read to find out."""
+    """Return the bytes that a process has read and written."""
     try:
         fields = read_fields(f"/proc/{pid}/io")
-        return int(fields[1]) + len(b" ".join(fields)) + 1, int(fields[3])
+        _reaped.read_bytes += len(b" ".join(fields)) + 1  # no call has read this file
+        return int(fields[1]), int(fields[3])
     except (OSError, ValueError, IndexError):  # only Linux tells
         return 0, 0
 

@@ -160,6 +160,7 @@ KNOWN_WRITES = [
     "numpy.save('a', numpy.ones(9))",
     "numpy.save('c', numpy.ones(9)); os.replace('c.npy', 'd.npy')",
     "from swarm.dropin import forks; forks.call_in_fork(int, forks.DIGEST_LIMITS); time.sleep(0.05)",
+    "from swarm.dropin import forks; forks.call_in_fork(int, forks.DIGEST_LIMITS)",  # it ends before the fork is reaped
 ]
 
 
