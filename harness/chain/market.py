@@ -17,7 +17,7 @@ from swarm.errors import RpcError
 
 if TYPE_CHECKING:
     from harness.chain.simulation import Simulation
-    from rendezvous.chain.outbox import Round
+    from rendezvous.chain.round import Round
     from rendezvous.ledger.money.ops import Attempt
 
 ROOT = address_of("root")

@@ -17,7 +17,8 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, TaskState
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.keys import LocalSigner
-from rendezvous.chain.outbox import Outbox, Round
+from rendezvous.chain.outbox import Outbox
+from rendezvous.chain.round import Round
 from rendezvous.chain.rpc import Rpc
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, OutboxRules
 from rendezvous.ledger.models.base import WorkerRef

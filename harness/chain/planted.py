@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import copy
 from enum import StrEnum
+from typing import Any
 
 from rendezvous.chain.compose import Composed
 from rendezvous.chain.fees import Fees
 from rendezvous.chain.outbox import Outbox
 from rendezvous.chain.planner import Draft
 from rendezvous.chain.replacement import Rejection
+from rendezvous.chain.round import Round
+from rendezvous.chain.signer import TransactionSigner
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.money import journal
 from rendezvous.ledger.money.ops import Signed, Transaction, TxState
@@ -43,10 +46,18 @@ def _without_epoch(statement: Sql) -> Sql:
 
 
 class _NewNonceOutbox(Outbox):
-    async def _resend(self, transaction: Transaction) -> Rejection | None:
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self.signer.__class__ = _NewNonceSigner
+
+
+class _NewNonceSigner(TransactionSigner):
+    __slots__ = ()
+
+    async def resend(self, current: Round, transaction: Transaction) -> Rejection | None:
         if transaction.state is TxState.SIGNED:  # first send
-            return await super()._resend(transaction)
-        nonce, last = self._backlog.sender.next_nonce, transaction.attempts[-1]
+            return await super().resend(current, transaction)
+        nonce, last = current.backlog.sender.next_nonce, transaction.attempts[-1]
         draft = Draft(
             call=Composed((), transaction.data, value_wei=transaction.value_wei),
             fees=Fees(max_fee_wei=last.max_fee_wei, tip_wei=last.tip_wei),
@@ -58,9 +69,9 @@ class _NewNonceOutbox(Outbox):
             value_wei=transaction.value_wei,
             draw_wei=transaction.draw_wei,
             gas=transaction.gas,
-            block=self._view.head,
+            block=current.view.head,
             attempt=self._attempt(0, nonce, draft),
             items=(),
         )
-        await self._store_and_send(entry)
+        await self._store_and_send(current, entry)
         return None

@@ -29,8 +29,8 @@ from harness.ledger import check_consistency, new_task
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
-from rendezvous.chain.outbox import SenderLost
 from rendezvous.chain.recovery import EventImporter, NonceChecker
+from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.commands.channel import payout_of
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore

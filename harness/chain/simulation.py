@@ -33,7 +33,8 @@ from rendezvous.chain.compose import chain_task
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import TaskState
 from rendezvous.chain.finality import Finality
-from rendezvous.chain.outbox import Outbox, SenderLost
+from rendezvous.chain.outbox import Outbox
+from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.chain.view import OutboxRules
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from rendezvous.ledger.models.base import WorkerRef

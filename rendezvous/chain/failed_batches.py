@@ -25,58 +25,59 @@ RETRY_FACTOR: Final = 4
 _INSUFFICIENT_FUNDS: Final = ("insufficient funds", "doesn't have enough funds")
 
 
-class BatchDiagnoser:
-    """Diagnosis of one payer's failed batches."""
+async def took_effect(chain: PayerOnChain, transaction: Transaction, view: ChainView) -> bool:
+    """Return True if any attempt of this transaction emitted a contract event."""
+    logs = await chain.logs(max(0, transaction.signed_block), view.head)
+    hashes = {attempt.hash for attempt in transaction.attempts}
+    return any(log["transactionHash"] in hashes for log in logs)
 
-    def __init__(self, chain: PayerOnChain) -> None:
-        self._chain: Final = chain
 
-    async def took_effect(self, transaction: Transaction, view: ChainView) -> bool:
-        """Return True if any attempt of this transaction emitted a contract event."""
-        logs = await self._chain.logs(max(0, transaction.signed_block), view.head)
-        hashes = {attempt.hash for attempt in transaction.attempts}
-        return any(log["transactionHash"] in hashes for log in logs)
+async def fetch_channels(chain: PayerOnChain, intents: Sequence[Intent], view: ChainView) -> dict[Address, Channel]:
+    """Fetch the intents' channels at the latest final block.
 
-    async def channels(self, intents: Sequence[Intent], view: ChainView) -> dict[Address, Channel]:
-        """Fetch the intents' channels at the latest final block.
+    A channel has at most one open funding, so none of our unconfirmed transactions can add to it.
+    """
+    return await chain.channels(channels_of(intents), max(0, view.final))
 
-        A channel has at most one open funding, so none of our unconfirmed transactions can add to it.
-        """
-        return await self._chain.channels(channels_of(intents), max(0, view.final))
 
-    async def diagnose(self, intents: Sequence[Intent], view: ChainView) -> list[ItemOutcome]:
-        """Return an outcome for each intent in a failed batch.
+async def diagnose(chain: PayerOnChain, intents: Sequence[Intent], view: ChainView) -> list[ItemOutcome]:
+    """Return an outcome for each intent in a failed batch.
 
-        Node errors propagate, so no intent is blamed for them.
-        """
-        balances = Balances(wallet_wei=view.wallet_wei, escrow_wei=view.escrow_wei)
-        channels = await self.channels(intents, view)
-        task_intents = [intent for intent in intents if intent.is_for_task]
-        tasks = await self._chain.tasks(map(chain_task, task_intents), max(0, view.final))
-        done = {intent.n for intent, task in zip(task_intents, tasks, strict=True) if _is_satisfied(intent, task)}
-        done |= {intent.n for intent in intents if is_met(intent, balances, channels)}
-        outcomes = [already_satisfied(intent) for intent in intents if intent.n in done]
-        remaining = [intent for intent in intents if intent.n not in done]
-        while remaining:
-            error = await self._dry_run(remaining, balances, view, channels)
-            if error is None:
-                return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in remaining]
-            invalid = remaining if len(remaining) == 1 and not _is_funds_error(error) else _named_by(error, remaining)
-            if not invalid:
-                return outcomes + [_postpone(intent, error) for intent in remaining]
-            outcomes += [_blame(intent, error) for intent in invalid]
-            remaining = [intent for intent in remaining if intent not in invalid]
-        return outcomes
+    Node errors propagate, so no intent is blamed for them.
+    """
+    balances = Balances(wallet_wei=view.wallet_wei, escrow_wei=view.escrow_wei)
+    channels = await fetch_channels(chain, intents, view)
+    task_intents = [intent for intent in intents if intent.is_for_task]
+    tasks = await chain.tasks(map(chain_task, task_intents), max(0, view.final))
+    done = {intent.n for intent, task in zip(task_intents, tasks, strict=True) if _is_satisfied(intent, task)}
+    done |= {intent.n for intent in intents if is_met(intent, balances, channels)}
+    outcomes = [already_satisfied(intent) for intent in intents if intent.n in done]
+    remaining = [intent for intent in intents if intent.n not in done]
+    while remaining:
+        error = await _dry_run(chain, remaining, balances, view, channels)
+        if error is None:
+            return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in remaining]
+        invalid = remaining if len(remaining) == 1 and not _is_funds_error(error) else _named_by(error, remaining)
+        if not invalid:
+            return outcomes + [_postpone(intent, error) for intent in remaining]
+        outcomes += [_blame(intent, error) for intent in invalid]
+        remaining = [intent for intent in remaining if intent not in invalid]
+    return outcomes
 
-    async def _dry_run(
-        self, intents: Sequence[Intent], balances: Balances, view: ChainView, channels: Mapping[Address, Channel]
-    ) -> ContractError | str | None:
-        """Simulate the batch. Return its error, or None if it would succeed."""
-        call = compose(intents, balances, sender=self._chain.payer, timestamp=view.timestamp, channels=channels)
-        if len(call.intents) < len(intents):
-            return "insufficient funds"
-        error = await self._chain.dry_run(call.data, value_wei=call.value_wei)
-        return None if error is None else escrow.decode_error(error.data) or error.message
+
+async def _dry_run(
+    chain: PayerOnChain,
+    intents: Sequence[Intent],
+    balances: Balances,
+    view: ChainView,
+    channels: Mapping[Address, Channel],
+) -> ContractError | str | None:
+    """Simulate the batch. Return its error, or None if it would succeed."""
+    call = compose(intents, balances, sender=chain.payer, timestamp=view.timestamp, channels=channels)
+    if len(call.intents) < len(intents):
+        return "insufficient funds"
+    error = await chain.dry_run(call.data, value_wei=call.value_wei)
+    return None if error is None else escrow.decode_error(error.data) or error.message
 
 
 def is_empty_wallet(message: str) -> bool:

@@ -15,7 +15,8 @@ import attrs
 
 from rendezvous.chain.channels import ChannelFollower
 from rendezvous.chain.contract import PayerOnChain
-from rendezvous.chain.outbox import Outbox, Round
+from rendezvous.chain.outbox import Outbox
+from rendezvous.chain.round import Round
 from rendezvous.chain.rpc import check_results
 from rendezvous.chain.view import ChainView
 from rendezvous.ledger.money.ops import Backlog, TxState
@@ -74,10 +75,10 @@ class Poller:
         Raises the errors of ``Outbox.round``, after which the next call runs a round.
         """
         last, self._last = self._last, None
-        if force or last is None or last.refused or await self._is_due(last):
+        if force or last is None or last.view.unanswered or await self._is_due(last):
             while (last := await self.outbox.round()).progressed:
                 self._progressed_at = self._clock()
-            if self._view.lost(self.outbox.backlog.sender) is None:
+            if self._view.lost(last.backlog.sender) is None:
                 await self._follow_channels(is_idle=False)
             self._round_at = self._queried_at = self._clock()
         self._last = last
@@ -89,12 +90,12 @@ class Poller:
         return self.outbox.seen
 
     async def _is_due(self, last: Round) -> bool:
-        backlog, previous = await self.outbox.read_backlog(), self.outbox.backlog
+        backlog, previous = await self.outbox.journal.read_backlog(), last.backlog
         backlog = await self.outbox.update_limits(backlog)
-        await self.outbox.heartbeat()
+        await self.outbox.journal.heartbeat()
         if (backlog.sender, backlog.parked, backlog.holds) != (previous.sender, previous.parked, previous.holds):
             return True
-        if (batches := self.outbox.signable(backlog)) and batches != self.outbox.offered:
+        if (batches := self.outbox.signable(backlog)) and batches != last.offered:
             return True
         now, intervals = self._clock(), self._intervals
         if not last.pending and _is_consistent(self._view, backlog):

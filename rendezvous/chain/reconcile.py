@@ -27,11 +27,12 @@ from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.finality import Finality
 from rendezvous.chain.hardhat import HARDHAT_CHAIN_ID, add_reset_hint
 from rendezvous.chain.keys import LocalSigner
-from rendezvous.chain.outbox import Outbox, SenderLost
+from rendezvous.chain.outbox import Outbox
 from rendezvous.chain.polling import Intervals, Poller
 from rendezvous.chain.prices import fetch_gas_price
 from rendezvous.chain.recovery import EventImporter
 from rendezvous.chain.rpc import Rpc, check_results, open_rpc
+from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
@@ -163,7 +164,7 @@ class Reconciler:
 
     async def fetch_gas_price(self) -> GasPrice | None:
         """Return the price that a transaction would pay now, or None if it is unavailable."""
-        least_tip_wei = 0 if self._poller is None else self._poller.outbox.required_tip_wei
+        least_tip_wei = 0 if self._poller is None else self._poller.outbox.signer.required_tip_wei
         try:
             return await fetch_gas_price(self._chain, least_tip_wei=least_tip_wei)
         except (RpcUnreachable, RpcError):
@@ -238,7 +239,7 @@ class Reconciler:
             if is_behind and poller.outbox.seen and await self._importer.run(poller.outbox.seen, poller.outbox.backlog):
                 self.wake()
             delay_s = min(delay_s, self._settings.poll_s) if result.pending else delay_s
-            self._failures = failures if result.refused else 0
+            self._failures = failures if result.view.unanswered else 0
             conditions = (*result.conditions, *await self._check_funding(), *self._check_audit())
         except (RpcUnreachable, RpcError) as exc:
             conditions, self._failures = (_condition_for(exc),), failures

@@ -120,7 +120,6 @@ class ChainView:
         anchor_hash: The block hash at the sender's anchor height.
         has_contract: True if there is code at the contract's address.
         unanswered: The error message for each attempt whose lookup failed, by hash.
-        least_tip_wei: The minimum tip that the mempool has reported.
         block_gas: The latest block's gas limit.
     """
 
@@ -139,7 +138,6 @@ class ChainView:
     anchor_hash: str | None
     has_contract: bool = True
     unanswered: Mapping[str, str] = attrs.field(factory=dict)
-    least_tip_wei: Wei = 0
     block_gas: int = MAX_GAS
 
     def lost(self, sender: Sender) -> AlertCondition | None:
@@ -164,15 +162,12 @@ class ChainView:
         return AlertCondition(ChainAlertCode.CHAIN_LOST, message, add_reset_hint(hint, sender.chain_id), urgent=True)
 
 
-async def fetch_view(
-    chain: PayerOnChain, backlog: Backlog, *, least_tip_wei: Wei = 0, previous: ChainView | None = None
-) -> ChainView:
+async def fetch_view(chain: PayerOnChain, backlog: Backlog, *, previous: ChainView | None = None) -> ChainView:
     """Fetch the sender's balances and nonces, and the status of its tracked transactions.
 
     Args:
         chain: Contract queries for the sender.
         backlog: The sender's outstanding work.
-        least_tip_wei: The minimum tip that the node's mempool has reported.
         previous: The last view. Its receipts are reused while the newest of their blocks is canonical, because a
             block's hash covers all earlier blocks.
     """
@@ -185,14 +180,8 @@ async def fetch_view(
     heights |= {receipt.number for receipt in view.receipts.values()}
     view = await _add_blocks(view, chain, sorted({*heights, *newest}))
     if any(view.hashes.get(height) != hashes[height] for height in newest):
-        return await fetch_view(chain, backlog, least_tip_wei=least_tip_wei)
-    return attrs.evolve(
-        view,
-        tip_wei=max(least_tip_wei, view.tip_wei),
-        least_tip_wei=least_tip_wei,
-        receipts={**reused, **view.receipts},
-        hashes={**hashes, **view.hashes},
-    )
+        return await fetch_view(chain, backlog)
+    return attrs.evolve(view, receipts={**reused, **view.receipts}, hashes={**hashes, **view.hashes})
 
 
 def _find_confirmed_receipts(backlog: Backlog, view: ChainView | None) -> dict[str, Receipt]:

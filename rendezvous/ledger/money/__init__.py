@@ -16,7 +16,7 @@ the signed bytes (``journal``), and only stored bytes are sent. A replacement re
 is mined. Each attempt is stored with its intents, because it can be any of them.
 
 *No retry before finality.* An intent gets a new nonce only after a final block shows that its previous nonce was used
-without it (``rendezvous.chain.outbox``).
+without it (``rendezvous.chain.follower``).
 
 *One signer.* Every write requires the sender's current epoch, so a paused process that has been replaced cannot write.
 """

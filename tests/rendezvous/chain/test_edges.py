@@ -18,8 +18,8 @@ from harness.ledger import new_task
 from harness.services.hardhat import ETHER, Chain, fresh_chain, running_hardhat
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import TaskState
-from rendezvous.chain.outbox import SenderLost
 from rendezvous.chain.rpc import open_rpc
+from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.money.ops import (
     AddIntent,

@@ -15,8 +15,11 @@ from hypothesis import strategies as st
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.fees import Fees, first_fees, replacement_fees
 from rendezvous.chain.finality import Finality
+from rendezvous.chain.follower import TransactionFollower
 from rendezvous.chain.outbox import Outbox
 from rendezvous.chain.replacement import Offer
+from rendezvous.chain.round import Round
+from rendezvous.chain.signer import TransactionSigner
 from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, OutboxRules, Receipt
 from rendezvous.ledger.money.ops import (
     Attempt,
@@ -117,56 +120,58 @@ class Sign:
     intents: tuple[Intent, ...]
 
 
-class RecordingOutbox(Outbox):
-    """An outbox that records its steps instead of executing them."""
+@attrs.define
+class Recording:
+    """The steps of a round, which are recorded instead of being executed, and what the round found."""
 
-    def __init__(self, suspect_since: dict[int, float], now: float) -> None:
-        clock: Any = SimpleNamespace(now=lambda: now, steady=lambda: now)
-        chain = PayerOnChain(clock, "0xEscrow", "0xRoot", Finality(RULES))
-        super().__init__(clock, chain, clock, chain_id=1, epoch=1, rules=RULES)
-        self._suspect_since = dict(suspect_since)
-        self.steps: tuple[Any, ...] = ()
+    steps: tuple[Any, ...] = ()
+    conditions: list[AlertCondition] = attrs.field(factory=list)
+    suspect_since: dict[int, float] = attrs.field(factory=dict)
 
     def record(self, step: Any) -> bool:
         self.steps += (step,)
         return False
 
-    async def _write(self, *entries: Any) -> bool:
+    async def write(self, *entries: Any) -> bool:
         return self.record(entries[0])
 
-    async def _send(self, nonce: int, attempt: Attempt) -> None:
-        self.record(Send(nonce, attempt))
 
-    async def _plan_again(self, transaction: Transaction, offer: Offer, *, is_unminable: bool) -> None:
-        self.record(Bump(transaction, Fees(max_fee_wei=offer.max_fee_wei, tip_wei=offer.tip_wei)))
+class RecordingSigner(TransactionSigner):
+    async def _send(self, current: Round, nonce: int, attempt: Attempt) -> None:
+        self._journal.record(Send(nonce, attempt))
 
-    async def _fill(self, nonce: int, offer: Offer) -> bool:
-        return self.record(Fill(nonce))
+    async def _plan_again(self, current: Round, transaction: Transaction, offer: Offer, *, is_unminable: bool) -> None:
+        self._journal.record(Bump(transaction, Fees(max_fee_wei=offer.max_fee_wei, tip_wei=offer.tip_wei)))
 
-    async def _record_revert(self, transaction: Transaction) -> bool:
-        return self.record(RecordRevert(transaction))
+    async def fill(self, current: Round, nonce: int, offer: Offer) -> bool:
+        return self._journal.record(Fill(nonce))
 
-    async def _record_foreign(self, transaction: Transaction, *, final: bool) -> bool:
-        return self.record(RecordForeign(transaction, final))
+    async def sign(self, current: Round, intents: tuple[Intent, ...], offer: Offer) -> bool:
+        return self._journal.record(Sign(intents))
 
-    async def _sign(self, intents: tuple[Intent, ...], offer: Offer) -> bool:
-        return self.record(Sign(intents))
 
-    @property
-    def conditions(self) -> list[AlertCondition]:
-        return self._conditions
+class RecordingFollower(TransactionFollower):
+    async def _record_revert(self, current: Round, transaction: Transaction) -> bool:
+        return self._journal.record(RecordRevert(transaction))
 
-    @property
-    def suspect_since(self) -> dict[int, float]:
-        return self._suspect_since
+    async def _record_foreign(self, current: Round, transaction: Transaction, *, final: bool) -> bool:
+        return self._journal.record(RecordForeign(transaction, final))
 
 
 def plan(
     work: Backlog, chain_state: ChainView, *, suspect_since: dict[int, float] | None = None, now: float = 101.0
-) -> RecordingOutbox:
-    outbox = RecordingOutbox(suspect_since or {}, now)
-    asyncio.run(outbox._advance(work, chain_state))
-    return outbox
+) -> Recording:
+    clock: Any = SimpleNamespace(now=lambda: now, steady=lambda: now, address="0xRoot")
+    chain = PayerOnChain(clock, "0xEscrow", "0xRoot", Finality(RULES))
+    outbox = Outbox(clock, chain, clock, chain_id=1, epoch=1, rules=RULES)
+    outbox.journal = recording = Recording()
+    outbox.signer = RecordingSigner(clock, recording, chain, clock, 1, RULES)
+    outbox._follower = RecordingFollower(clock, recording, chain, outbox.signer, RULES, dict(suspect_since or {}))
+    current = Round(backlog=work, view=chain_state)
+    asyncio.run(outbox._advance(current))
+    recording.conditions = list(current.conditions)
+    recording.suspect_since = outbox._follower._suspect_since
+    return recording
 
 
 def steps(work: Backlog, chain_state: ChainView, **options: Any) -> list[Any]:
