@@ -197,7 +197,7 @@ class Preparer:
     def _get_pickler(self, chunk: Chunk, series: Series) -> CallPickler:
         if series.pickler is None:
             is_joblib = self._is_loky or chunk.scope is not None
-            series.pickler = CallPickler(self.program.state, self._parts, chunk.scope, is_joblib=is_joblib)
+            series.pickler = CallPickler(self.program.state.search, self._parts, chunk.scope, is_joblib=is_joblib)
         return series.pickler
 
     def _begin_call(self, piece: Piece, offset: int, pickler: CallPickler, *, is_full: bool) -> None:
@@ -252,7 +252,7 @@ class Preparer:
         self, invocation: Invocation, parts: Sequence[Part], series: Series, *, is_full: bool
     ) -> tuple[Context, int]:
         """Record what a call of the own lane depends on. Return its context, and the memory that its new parts take."""
-        if self._measure != self.program.state.measure():
+        if self._measure != self.program.state.search.measure():
             self._define(name_function(invocation[0]))
         if self._pool.layout.shared:
             self._tracker = self._tracker or Tracker(self._pool.layout)
@@ -288,7 +288,7 @@ class Preparer:
         with program.lock:
             program.digest()
             self._own.list_layers(program)  # a name that was bound after the fork is sent as it is now
-            self._measure = state.measure()
+            self._measure = state.search.measure()
         variables = list_variables(options.variables, program.environment)
         dependencies = list_dependencies(
             state,
@@ -302,7 +302,7 @@ class Preparer:
             },
             is_fork=self._pool.processes.is_fork,
         )
-        self._fingerprint = self._pool.recorder.define(name, dependencies, state.generators)
+        self._fingerprint = self._pool.recorder.define(name, dependencies, state.search.generators)
         self._contexts.clear()
 
 

@@ -83,10 +83,10 @@ class SharedSwarm:
     is_sharing = False
     reports_waits = True
     accepts_gaps = False
+    protected_calls = 0
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
-        self.protected_calls = 0
         self._processes = processes
         self._given_client = client
         self._environment = dict(environment)

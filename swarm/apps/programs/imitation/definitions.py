@@ -5,7 +5,7 @@ from __future__ import annotations
 import abc
 import inspect
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from types import FunctionType
 from typing import Any, Final
 
@@ -15,38 +15,37 @@ from swarm.apps.programs.encoding.pickling import MAIN
 from swarm.apps.programs.imitation.uses import Action, list_all_uses
 from swarm.apps.programs.pickles.own_modules import is_own
 from swarm.apps.programs.pickles.reducers import list_own_reducers
-from swarm.apps.programs.pickles.state import State
+from swarm.apps.programs.pickles.search import Search
+from swarm.apps.programs.pickles.state import Step
 from swarm.apps.programs.reasons import Obstacle
-
-Step = tuple[Callable[..., object], tuple[object, ...]]
 
 
 class Definitions:
-    """The classes and functions that a state's calls can reach.
+    """The classes and functions that a search has found.
 
     Args:
         refuse: Gets the description of a difference.
     """
 
-    def __init__(self, state: State, refuse: Callable[[Obstacle], None]) -> None:
-        self._state: Final = state
+    def __init__(self, search: Search, refuse: Callable[[Obstacle], None]) -> None:
+        self._search: Final = search
         self._refuse: Final = refuse
         self._registered: Final[set[tuple[int, int]]] = set()
 
-    def check_copies(self) -> None:
-        for kind in self._state.list_classes():
+    def check_copies(self, redefined: Iterable[str] = ()) -> None:
+        for kind in self._search.list_classes():
             if kind.__module__ == MAIN and not has_exact_copy(kind):
                 self._refuse(reasons.UNCOPIED_ENUM.about(kind.__qualname__))
             if kind.__module__ == MAIN and (_has_opaque_metaclass(kind) or _is_registered(kind)):
                 self._refuse(reasons.LIBRARY_CLASS.about(kind.__qualname__))
-        for name in self._state.redefined:
+        for name in redefined:
             self._refuse(reasons.REDEFINED_CLASS.about(name))
-        for name in sorted(self._state.class_setups):
+        for name in sorted(self._search.class_setups):
             self._refuse(reasons.CLASS_SETUP.about(name))
 
     def check_reducers(self) -> None:
         """Check for a reducer that results may need. Workers do not use ``ForkingPickler``."""
-        classes = self._state.list_classes()
+        classes = self._search.list_classes()
         for kind in list_own_reducers():
             if kind in classes or not is_own(kind.__module__):
                 self._refuse(reasons.REDUCER.about(kind.__qualname__))
@@ -56,11 +55,11 @@ class Definitions:
         for owner, *args in (*self._list_virtual_subclasses(), *self._list_implementations()):
             if (id(owner), id(args[0])) not in self._registered:
                 self._registered.add((id(owner), id(args[0])))
-                self._state.pickle_part((owner, args))
+                self._search.pickle_part((owner, args))
                 yield build_registration(owner, *args)
 
     def _list_virtual_subclasses(self) -> Iterator[tuple[Any, ...]]:
-        own = {id(kind) for kind in self._state.list_classes() if is_own(kind.__module__)}
+        own = {id(kind) for kind in self._search.list_classes() if is_own(kind.__module__)}
         for base in _list_abstract_classes() if own else ():
             registry, *_ = abc._get_dump(base)  # type: ignore[attr-defined]
             kinds = [kind for reference in registry if id(kind := reference()) in own]
@@ -69,11 +68,11 @@ class Definitions:
 
     def _is_imported(self, base: type) -> bool:
         """Return whether workers get a class from a module that they have. A copy brings its own registrations."""
-        packages = {module.partition(".")[0] for module in self._state.modules} | sys.stdlib_module_names
+        packages = {module.partition(".")[0] for module in self._search.modules} | sys.stdlib_module_names
         return base.__module__.partition(".")[0] in packages
 
     def _list_implementations(self) -> Iterator[tuple[Any, ...]]:
-        functions: list[Any] = self._state.list_scanned()
+        functions: list[Any] = self._search.list_scanned()
         for function in functions:
             if is_dispatcher(function) and function.__module__ != MAIN and is_own(function.__module__):
                 for kind, one in function.registry.items():

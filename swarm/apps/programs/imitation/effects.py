@@ -12,8 +12,8 @@ from swarm.apps.programs.encoding.pickling import MAIN, is_definition
 from swarm.apps.programs.imitation.stores import list_stores
 from swarm.apps.programs.imitation.uses import Action, Use, get_namespace, list_function_uses
 from swarm.apps.programs.pickles.own_modules import is_own
+from swarm.apps.programs.pickles.search import GENERATOR_TYPES
 from swarm.apps.programs.pickles.snapshot import Global
-from swarm.apps.programs.pickles.state import GENERATOR_TYPES
 
 _SEEDING: Final = GENERATOR_TYPES | {"default_rng", "manual_seed", "seed"}
 _METHOD_TYPES: Final = (MethodType, classmethod, staticmethod)

@@ -90,9 +90,9 @@ class Inheritance:
                 function.history = os.urandom(DIGEST_BYTES)
 
     def _find_function(self, name: str, callee: object) -> _Function:
-        key = self._program.state.add_called(callee)
+        key = self._program.state.search.add_called(callee)
         if key not in self._functions:
-            function = self._functions[key] = _Function(name, self._program.state.called[key])
+            function = self._functions[key] = _Function(name, self._program.state.search.called[key])
             if self._pool.recorder.is_resumed and not self._is_serial:
                 initializer = _find_effects(unwrap_partial(self._pool.processes.initializer))
                 if initializer.has_seed and not function.effects.has_seed:
@@ -102,9 +102,9 @@ class Inheritance:
     def _update_settings(self, sent: State | None) -> None:
         state = self._program.state if sent is None else sent
         has_libraries = not self._is_loky and sent is None
-        if self._measure != (len(state.modules), has_libraries):
+        if self._measure != (len(state.search.modules), has_libraries):
             self._settings = record_settings(self._program, state, self._runs, has_libraries=has_libraries)
-            self._measure = len(state.modules), has_libraries
+            self._measure = len(state.search.modules), has_libraries
             self._differences.clear()
 
     def _digest_setters(self, function: _Function) -> bytes:

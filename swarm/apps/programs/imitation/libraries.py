@@ -18,8 +18,9 @@ from swarm.apps.programs.imitation.library_sites import Site, Variable, list_sit
 from swarm.apps.programs.imitation.library_values import Address, Description, describe_variables, is_opaque
 from swarm.apps.programs.imitation.library_watch import list_changed, select_settings
 from swarm.apps.programs.pickles.globals import Globals
+from swarm.apps.programs.pickles.layers import Layer
 from swarm.apps.programs.pickles.own_modules import is_own
-from swarm.apps.programs.pickles.state import Layer, State
+from swarm.apps.programs.pickles.state import State
 from swarm.apps.programs.reasons import Obstacle
 from swarm.apps.programs.routing import Router
 
@@ -54,7 +55,7 @@ class Libraries:
         """Return the changes that no earlier layer has, so that none undoes the work of an initializer."""
         project = self._swarm.project
         is_reached = functools.cache(functools.partial(is_used, state, project.imported))
-        all_sites = list(list_sites(state.list_loaded(), is_reached))
+        all_sites = list(list_sites(state.search.list_loaded(), is_reached))
         sites = [site for site in all_sites if self._is_inherited(site)]
         used = _select_used({one.module for site in sites for one in (site.target, *site.variables)}, project.imported)
         named = [one for site in sites for one in site.variables if one.module in used]
@@ -113,7 +114,8 @@ class Libraries:
 
     def _report_opaque(self, site: Site, state: State) -> None:
         """Report the variables that seem unchanged only because nothing can be read from their values."""
-        unchanged = {one.address: one for one in site.list_replaced(state.names) if str(one) not in self._changed}
+        replaced = site.list_replaced(state.search.names)
+        unchanged = {one.address: one for one in replaced if str(one) not in self._changed}
         if unchanged:
             found = self._program.run_as_inherited(functools.partial(describe_variables, list(unchanged)))
             for address, description in found.items():
@@ -128,7 +130,7 @@ class Libraries:
             return reasons.DIVERGING_SETTING.about(name)
         if change.data is None or any(map(is_own, change.list_modules())):
             return reasons.UNSENDABLE_SETTING.about(name)
-        if change.may_be_secret(sites) or self._swarm.has_secret(change.data):
+        if change.may_be_secret(sites) or self._swarm.settings.secrets.has_secret(change.data):
             return reasons.SECRET_SETTING.about(name)
         return None
 
@@ -137,7 +139,7 @@ class Libraries:
 
         If a library has got the program's own code, the variables that were found show only a part of the effect.
         """
-        if site.target.path[-1] in state.names:  # calls repeat it
+        if site.target.path[-1] in state.search.names:  # calls repeat it
             return
         has_run = site.module == MAIN and not site.use.function and site.use.line < state.line
         is_seen = any(one.setter or str(one) in self._changed for one in site.variables)
@@ -159,7 +161,7 @@ def _build_layer(changes: Sequence[Change], state: State) -> Layer | None:
     steps = {str(change.variable): b"" for change in changes}
     for change in changes:
         steps[str(change.variable)] += pickle_alone(*change.build_step())
-        state.modules.update(change.list_modules())
+        state.search.modules.update(change.list_modules())
     for name, data in steps.items():
         state.add_fingerprint(f"the setting {name}", data)
     return Layer(b"".join(steps.values()), sorted(steps), []) if steps else None
@@ -182,7 +184,7 @@ def is_used(state: State, imported: Iterable[Distribution], module: str) -> bool
     """Return whether calls can reach a package, or name a part of the standard library."""
     package = module.partition(".")[0]
     if package in sys.stdlib_module_names:
-        return any(one.partition(".")[0].lstrip("_") == package.lstrip("_") for one in state.modules)
+        return any(one.partition(".")[0].lstrip("_") == package.lstrip("_") for one in state.search.modules)
     return bool(_select_used({module}, imported))
 
 

@@ -12,7 +12,7 @@ from typing import Final
 from swarm.apps.programs.encoding.pickling import MAIN
 from swarm.apps.programs.imitation.uses import list_changed_names
 from swarm.apps.programs.pickles.globals import Script
-from swarm.apps.programs.pickles.state import list_bound
+from swarm.apps.programs.pickles.search import list_bound
 
 #: Any condition with these may keep a child from running its block, also one that ``is_main_guard`` does not know.
 _GUARD: Final = re.compile("__name__|MainProcess|parent_process")

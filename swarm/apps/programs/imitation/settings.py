@@ -50,7 +50,7 @@ def record_settings(program: Globals, state: State, runs: Runs, *, has_libraries
     Searching a large project would slow down a short program. Unless the run is resumed, the variables of libraries
     are then recorded later, under a random digest.
     """
-    sources = {module: _read_module(tuple(list_source_files(module))) for module in (MAIN, *state.list_loaded())}
+    sources = {module: _read_module(tuple(list_source_files(module))) for module in (MAIN, *state.search.list_loaded())}
     packages = frozenset(_list_packages(state))
     filters = list(_select_filters(program.settings["warnings"], sources.values()))
     values = {
@@ -104,7 +104,7 @@ def _describe_libraries(
         list_unnamed = functools.partial(list_changed, sys.stdlib_module_names - packages)
         variables = named + program.run_as_inherited(list_unnamed, is_harmless=True)
         found = _describe(program, variables, sources)
-        replaced = [one for site in sites for one in site.list_replaced(state.names) if one.address in found]
+        replaced = [one for site in sites for one in site.list_replaced(state.search.names) if one.address in found]
         opaque = [one for one in replaced if is_opaque(found[one.address]) and _select_used({one.module}, state)]
     except Exception:  # noqa: BLE001 -- the program's objects may raise anything
         return [], {"the program's source": digest_value(sorted(sources.items()))}
@@ -138,7 +138,7 @@ def find_difference(old: Settings, new: Settings, program: Globals) -> str | Non
 def _select_used(modules: set[str], state: State) -> set[str]:
     """Return those of some libraries' modules that calls can reach."""
     packages = _list_packages(state)
-    distributions = [module.distribution for module in list_imported(state.modules) if module.distribution]
+    distributions = [module.distribution for module in list_imported(state.search.modules) if module.distribution]
     is_used = functools.partial(load(LIBRARIES).is_used, state, distributions)
     return {module for module in modules if module.partition(".")[0] in packages or is_used(module)}
 
@@ -149,7 +149,7 @@ def _index(descriptions: Mapping[Variable, Description]) -> dict[Address, Descri
 
 def _list_packages(state: State) -> set[str]:
     """Return the packages that calls import."""
-    modules = (*state.modules, *(module.name for module in list_imported(state.modules)))
+    modules = (*state.search.modules, *(module.name for module in list_imported(state.search.modules)))
     return {module.partition(".")[0] for module in modules}
 
 

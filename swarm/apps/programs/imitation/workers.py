@@ -18,7 +18,7 @@ from swarm.apps.programs.encoding.definitions import Reduced
 from swarm.apps.programs.encoding.pickling import MAIN, is_definition, pickle_alone
 from swarm.apps.programs.guest.batches import CHANGED_GLOBALS
 from swarm.apps.programs.guest.layers import import_submodule, set_global
-from swarm.apps.programs.imitation.definitions import Definitions, Step
+from swarm.apps.programs.imitation.definitions import Definitions
 from swarm.apps.programs.imitation.effects import Effects, list_passed_changes
 from swarm.apps.programs.imitation.libraries import Libraries
 from swarm.apps.programs.imitation.library_sites import OPTIONS, Variable, list_module_uses
@@ -27,9 +27,10 @@ from swarm.apps.programs.imitation.uses import Action, get_namespace
 from swarm.apps.programs.keys.fingerprints import read_seeded_state
 from swarm.apps.programs.names import unwrap_partial
 from swarm.apps.programs.pickles.globals import Globals
+from swarm.apps.programs.pickles.layers import Layer, LayerPickler
 from swarm.apps.programs.pickles.own_modules import is_own
 from swarm.apps.programs.pickles.snapshot import Global
-from swarm.apps.programs.pickles.state import Layer, State
+from swarm.apps.programs.pickles.state import Step
 from swarm.apps.programs.placement import Placement
 from swarm.apps.programs.pool import PoolSettings
 from swarm.apps.programs.reasons import NeedsThisMachine
@@ -47,20 +48,22 @@ class Imitation:
     """The state that workers need beside the globals. If they cannot have it, calls stay here, or fail.
 
     Args:
-        state: The state whose layers are sent.
+        layers: Pickles the globals that are sent.
     """
 
-    def __init__(self, pool: PoolSettings, swarm: OtherMachines, program: Globals, state: State) -> None:
+    def __init__(self, pool: PoolSettings, swarm: OtherMachines, program: Globals, layers: LayerPickler) -> None:
         self._pool: Final = pool
         self._swarm: Final = swarm
         self._program: Final = program
-        self._state: Final = state
+        self._layers: Final = layers
+        self._state: Final = layers.state
+        self._search: Final = layers.state.search
         initializer = unwrap_partial(pool.processes.initializer)
         self._initializer: Final = initializer
         name = f"{getattr(initializer, '__module__', '')}.{getattr(initializer, '__qualname__', '')}"
         self._refuse: Final = pool.router.refuse
         self._libraries: Final = Libraries(program, swarm, name, pool.router)
-        self._definitions: Final = Definitions(state, self._refuse)
+        self._definitions: Final = Definitions(self._search, self._refuse)
         #: The effects of the functions that have been called, in order.
         self._effects: Final[dict[object, Effects]] = {}
         self._functions: Final[set[int]] = set()
@@ -88,16 +91,16 @@ class Imitation:
         if difference := self._program.find_change(self._state):
             self._refuse(difference)
         with self._refuse_on_error():
-            self._definitions.check_copies()
+            self._definitions.check_copies(self._layers.redefined)
             if not self._pool.processes.is_loky:
                 self._definitions.check_reducers()
                 self._check_effects()
         self._check_values()
-        if not self._state.names.isdisjoint(("getsource", "getsourcelines")):
+        if not self._search.names.isdisjoint(("getsource", "getsourcelines")):
             self._refuse(reasons.OWN_SOURCE)
-        if "current_process" in self._state.names and self._pool.processes.is_dill:
+        if "current_process" in self._search.names and self._pool.processes.is_dill:
             self._refuse(reasons.PROCESS_NAME.about("multiprocess.current_process()"))
-        if "_identity" in self._state.names and "current_process" in self._state.names:
+        if "_identity" in self._search.names and "current_process" in self._search.names:
             self._refuse(reasons.PROCESS_NAME.about("current_process()._identity"))
 
     def take_layers(self) -> Iterator[Layer]:
@@ -117,10 +120,10 @@ class Imitation:
                 yield from self._list_changed()
             else:
                 steps += (*self._list_options(), *self._definitions.list_registrations())
-        if layer := self._state.take_layer():
+        if layer := self._layers.take_layer():
             yield layer
         for function, args in steps:
-            yield Layer(self._state.pickle_step(function, *args), [], [])
+            yield Layer(self._layers.pickle_step(function, *args), [], [])
         if self._pool.processes.is_fork or self._program.script is not None:
             with self._refuse_on_error():
                 if layer := self._libraries.take_layer(self._state):
@@ -138,7 +141,7 @@ class Imitation:
 
     def _check_values(self) -> None:
         """Check for state that no source shows, because compiled code keeps or changes it."""
-        for key, value in self._state.values.items():
+        for key, value in self._search.values.items():
             if self._pool.processes.is_fork and id(value) in self._state.snapshot.filled_caches:
                 self._refuse(reasons.FILLED_CACHE.about(key))
 
@@ -146,7 +149,7 @@ class Imitation:
         initializer = Effects(self._initializer)
         earlier = set(self._effects)
         seeded = _list_seeded(self._program, is_fork=self._pool.processes.is_fork)
-        for key, function in list(self._program.state.called.items()):
+        for key, function in list(self._program.state.search.called.items()):
             if key in earlier:
                 continue
             effects = Effects(function)
@@ -173,7 +176,7 @@ class Imitation:
         return bool(effects.assigned or effects.changed)
 
     def _check_single_process(self, function: object, initializer: Effects, unseeded: list[str]) -> None:
-        reachable = {one for one in self._state.values.values() if type(one) is FunctionType}
+        reachable = {one for one in self._search.values.values() if type(one) is FunctionType}
         effects = Effects(function, reachable - initializer.functions)  # the arguments may be functions
         kept = [*map(str, sorted(effects.assigned | effects.changed)), *unseeded]
         if initializer.has_seed and not effects.has_seed:
@@ -184,7 +187,7 @@ class Imitation:
     def _check_views(self, effects: Effects) -> None:
         """Check for an array that calls change, and that shares its memory with another global. Copies would not."""
         numpy = get_namespace("numpy")
-        values = self._state.values
+        values = self._search.values
         arrays = {key: value for key, value in values.items() if type(value) is numpy.get("ndarray")}
         for key in sorted((effects.changed | effects.assigned) & arrays.keys()):
             array = arrays[key]
@@ -204,9 +207,9 @@ class Imitation:
                 changed.update(effects.assigned, effects.changed, list_passed_changes(use, get_namespace(MAIN)))
         for effects in (initializer, *self._effects.values()):  # each process repeats these
             changed -= effects.assigned | effects.changed
-        for key in sorted(changed & self._state.values.keys()):
+        for key in sorted(changed & self._search.values.keys()):
             is_imported = key.module != MAIN or key.name in script.names
-            if is_imported and type(self._state.values[key]) not in (FunctionType, ModuleType):
+            if is_imported and type(self._search.values[key]) not in (FunctionType, ModuleType):
                 self._refuse(reasons.DIVERGING_GLOBAL.about(key))
 
     def _check_options(self, initializer: Effects) -> None:
@@ -220,7 +223,7 @@ class Imitation:
             name = str(Variable(*use.locate(get_namespace(MAIN))))
             is_skipped = use.function not in repeated if use.function else script.is_guarded(use.line)
             package = name.partition(".")[0]
-            if is_skipped and OPTIONS.match(name) and library_options.list_used([package], self._state.modules):
+            if is_skipped and OPTIONS.match(name) and library_options.list_used([package], self._search.modules):
                 self._refuse(reasons.DIVERGING_SETTING.about(name))
 
     def _check_reads(self, effects: Effects) -> None:
@@ -235,7 +238,7 @@ class Imitation:
 
     def _list_changed(self) -> Iterator[Layer]:
         """Yield the step that names the globals which joblib's calls change. Workers restore those at any size."""
-        functions = list(self._program.state.called.values())
+        functions = list(self._program.state.search.called.values())
         effects = list(map(Effects, functions))
         names = {key.name for one in effects for key in one.changed if key.module == MAIN}
         assigned = {key.name for one in effects for key in one.assigned if key.module == MAIN}
@@ -247,13 +250,13 @@ class Imitation:
 
     def _list_imports(self) -> Iterator[Layer]:
         """Yield the steps that import the program's loaded modules, so that no call repeats their effects."""
-        for module in sorted(self._state.own_modules & self._state.list_loaded() - self._imported):
+        for module in sorted(self._search.own_modules & self._search.list_loaded() - self._imported):
             self._imported.add(module)
             yield Layer(pickle_alone(import_submodule, (module,)), [], [])
 
     def _list_handlers(self) -> Iterator[Step]:
         """Yield the steps that install the handlers of signals, once calls can cause those."""
-        names = self._state.names
+        names = self._search.names
         for number, handler in list(self._handlers.items()):
             is_timed = number in _TIMER_SIGNALS and not names.isdisjoint(("alarm", "setitimer"))
             is_raised = number.name in names and not names.isdisjoint(("raise_signal", "getpid", "pthread_kill"))
@@ -261,19 +264,19 @@ class Imitation:
                 continue
             del self._handlers[number]
             if self._has_only_code(handler):
-                self._state.pickle_part(handler)
+                self._search.pickle_part(handler)
                 yield signal.signal, (int(number), handler)
             else:
                 self._refuse(reasons.SIGNAL_HANDLER.about(number.name))
 
     def _list_options(self) -> Iterator[Step]:
         """Yield the steps that set a library's options that are functions, when calls first use it."""
-        for library in library_options.list_used(self._options, self._state.modules):
+        for library in library_options.list_used(self._options, self._search.modules):
             options = self._options.pop(library)
             if name := next((name for name, value in options.items() if not self._has_only_code(value)), None):
                 self._refuse(reasons.LIBRARY_OPTION.about(library, name))
             else:
-                self._state.add_fingerprint(f"a function of {library}", self._state.pickle_part(options).data)
+                self._state.add_fingerprint(f"a function of {library}", self._search.pickle_part(options).data)
                 yield from library_options.list_function_steps(library, options)
 
     def _has_only_code(self, value: Any) -> bool:
@@ -283,20 +286,22 @@ class Imitation:
         if type(value) is BuiltinFunctionType and type(value.__self__) is str:  # such as "{:.2f}".format
             value = value.__self__
         if type(value) is str:
-            return not self._swarm.has_secret(value.encode(errors="replace"))
+            return not self._swarm.settings.secrets.has_secret(value.encode(errors="replace"))
         if type(value) is not FunctionType:
             return value is None or (is_definition(value) and value.__module__ == "builtins")
-        if value.__closure__ or not Effects(value).read <= self._state.values.keys():
+        if value.__closure__ or not Effects(value).read <= self._search.values.keys():
             return False
         data = self._state.preview(Global(MAIN, ""), value)
-        return data is not None and not any(map(self._swarm.has_secret, (data, describe_function(value))))
+        return data is not None and not any(
+            map(self._swarm.settings.secrets.has_secret, (data, describe_function(value)))
+        )
 
     def _list_held(self) -> Iterator[Step]:
         """Yield the steps that give a module's decorated functions their defaults, and what their closures hold.
 
         A worker replaces a global, but the function that its import has created would keep the original.
         """
-        functions = [one for one in self._state.list_scanned() if id(one) not in self._functions]
+        functions = [one for one in self._search.list_scanned() if id(one) not in self._functions]
         self._functions.update(map(id, functions))
         for function in functions:
             if is_own(str(function.__module__)) and (path := _find_path(function)):
@@ -309,7 +314,7 @@ class Imitation:
         for name in ("__defaults__", "__kwdefaults__"):
             key = Global(function.__module__, f"{function.__qualname__}.{name}")
             defaults = getattr(function, name)
-            if defaults is None or defaults is not self._state.values.get(key):
+            if defaults is None or defaults is not self._search.values.get(key):
                 continue
             if self._state.preview(key, defaults):
                 yield setattr, (Reduced(pkgutil.resolve_name, (path,)), name, defaults)
@@ -323,16 +328,16 @@ class Imitation:
 
     def _add_held(self, value: object) -> bool:
         """Return whether an object in a closure is a global that workers get."""
-        key = self._state.find_global(value)
+        key = self._search.find_global(value)
         if key is None:
             return False
         data = self._state.preview(key, value)
         if data is None:  # workers have it as after an import
             return False
-        if key not in self._state.values and self._swarm.has_secret(data):
+        if key not in self._search.values and self._swarm.settings.secrets.has_secret(data):
             self._refuse(reasons.SECRET_GLOBAL.about(key))
             return False
-        self._state.add_global(*key)
+        self._search.add_global(*key)
         return True
 
 

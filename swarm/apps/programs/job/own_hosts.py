@@ -7,7 +7,7 @@ import os
 import sys
 import time
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import msgspec
@@ -23,18 +23,23 @@ from swarm.apps.programs.encoding.pickling import pickle_alone
 from swarm.apps.programs.files.offer import build_offer
 from swarm.apps.programs.guest.runner import change_variables_in_place
 from swarm.apps.programs.hosts.trust import read_added_hosts
+from swarm.apps.programs.job.census import WorkerCensus
+from swarm.apps.programs.job.settings import SentSettings, announce_withheld
 from swarm.apps.programs.job.swarms import OtherMachines
 from swarm.apps.programs.notices import NOTICES
 from swarm.apps.programs.pickles.globals import Globals
-from swarm.apps.programs.pickles.state import Layer, State
+from swarm.apps.programs.pickles.layers import Layer
+from swarm.apps.programs.pickles.state import State
 from swarm.apps.programs.placement import open_hub
 from swarm.apps.programs.pool import PoolSettings
 from swarm.apps.programs.reasons import NeedsThisMachine
 from swarm.apps.programs.receiving.routes import PickledRoute
 from swarm.apps.programs.resuming.records import Inherited
+from swarm.client.jobs.job_options import JobOptions
 from swarm.client.jobs.runner import Run
 from swarm.client.results import Result
 from swarm.content.calls import IN_PLACE_LABEL
+from swarm.content.layout import Layout
 from swarm.content.manifest import ContentRef
 from swarm.errors import ConfigurationError
 from swarm.system.process.retention import get_root_allowance
@@ -50,8 +55,50 @@ _CHECK_INTERVAL_S: Final = 0.1
 _WITHOUT_WORKERS: Final = "without workers"
 
 
+class HubCensus(WorkerCensus):
+    """The workers of the program's hub. That reports their states, so the pool does not say why calls wait."""
+
+    def __init__(self, pool: PoolSettings, job: JobOptions, layout: Layout) -> None:
+        super().__init__(pool, job, layout)
+        self.hub: Final = open_hub(pool.options)
+
+    def wait_for_processes(self, run: Run) -> int:
+        self.wait_for_workers(run)
+        if self.hub.check().are_all_in_place:
+            self.use_only_in_place()
+        return super().wait_for_processes(run)
+
+    def wait_for_workers(self, run: Run) -> KindSupport:
+        while not (support := self.count(run, self.labels)).workers:
+            self.hub.check()
+            self.hub.note_demand(_WITHOUT_WORKERS, 1, has_state=False)
+            run.closed.sleep(_CHECK_INTERVAL_S)
+        return support
+
+    def use_only_in_place(self) -> None:
+        if not self.is_in_place:
+            self.is_in_place = True
+            self.labels = (*self.labels, IN_PLACE_LABEL)
+
+    def recount(self, run: Run) -> None:
+        self.hub.check()
+        self.check_room()
+        super().recount(run)
+
+    def check_room(self) -> None:
+        if not POOLS.applied:  # the inputs may still be on their way
+            return
+        if get_root_allowance(self.hub.directory).has_room():
+            return
+        if self._placement.falls_back:
+            self.is_full = True
+            NOTICES.add(reasons.FULL_ROOT.explain("The rest of the program"))
+        else:
+            NOTICES.add(f"Calls may not run here, so hosts continue although {reasons.FULL_ROOT.cause}.")
+
+
 class OwnHosts(OtherMachines):
-    """The workers of the program's hub. That reports their states, so the pool does not say why calls wait.
+    """The swarm of the program's hub.
 
     Any worker can run an ordinary task, and one whose host shares the program's files then ignores its packages and
     files. Those are not even prepared if all hosts share them, or if that fails and some do.
@@ -59,17 +106,18 @@ class OwnHosts(OtherMachines):
 
     __module__ = "swarm.dropin.lanes.own_hosts"  # the fingerprints of calls have this name
 
+    census_class = HubCensus
+    census: HubCensus
     reports_waits = False
 
     def __init__(self, pool: PoolSettings, environment: Mapping[str, str]) -> None:
         super().__init__(pool, environment)
-        self._falls_back: Final = pool.placement.falls_back
         self._runs: Final = pool.recorder.runs
         witness = pool.recorder.witness
         self._journal: Final = None if witness is None else os.fsdecode(witness[0])
         # The hub needs the calls' records even without a journal.
         self.witness = witness or (os.fsencode(os.devnull), time.time_ns(), False)
-        self._hub: Final = open_hub(pool.options)
+        self._hub: Final = self.census.hub
         #: A scheduler that starts here passes on all variables by itself.
         self._passes_variables: Final = all(place.is_queued_here for place in pool.options.places)
         self._id: Final = os.urandom(8).hex()
@@ -86,7 +134,7 @@ class OwnHosts(OtherMachines):
             if self._hub.check().has_added:
                 self._runs.journal.add(Inherited(digest_portable()))
                 self._offer_files()
-        self._check_room()
+        self.census.check_room()
         client = super().connect(resources)
         if client is not self._given_client:
             client._trust_own_root()
@@ -113,72 +161,46 @@ class OwnHosts(OtherMachines):
         worker = result.worker if result.manifest is None else result.manifest.worker
         if worker is None or self._hub.is_added(worker):
             return False
-        assert self._run is not None  # noqa: S101 -- a task has finished
+        assert self.census.run is not None  # noqa: S101 -- a task has finished
         label = self._hub.added_label
         if label not in bundle.labels:
-            if not self._count(self._run, [label]).workers:
+            if not self.census.count(self.census.run, [label]).workers:
                 return False
             NOTICES.add("Calls need files, so only added hosts get them. To add the others, use: swarm hosts add PLACE")
             POOLS.needs_added_hosts = True
             bundle.labels = (label,)
             bundle.renew()
-            self._labels = tuple(dict.fromkeys((*self._labels, label)))
+            self.census.labels = tuple(dict.fromkeys((*self.census.labels, label)))
         return True
 
-    def read_settings(self, program: Globals) -> dict[str, Any]:
+    def read_settings(self, program: Globals) -> SentSettings:
         settings = super().read_settings(program)
-        self.variables.doubtful.update(list_doubtful(program.environment) - self.variables.values.keys())
+        settings.variables.doubtful.update(list_doubtful(program.environment) - settings.variables.values.keys())
         return settings
 
     def pickle_variables(self) -> bytes:
         """Return the step that completes the environment of calls on hosts that have inherited the program's."""
         inherited = self._exported or INITIAL_VARIABLES
-        names = sorted(self.variables.withheld & inherited.keys())
+        names = sorted(self.settings.variables.withheld & inherited.keys())
         # If a new value is withheld, calls must not use the old one instead.
-        outdated = {name: None for name in names if inherited[name] != self.variables.values[name]}
-        return pickle_alone(change_variables_in_place, (self._changes.in_place | outdated,))
-
-    def wait_for_processes(self, run: Run) -> int:
-        self._wait_for_workers(run)
-        if self._hub.check().are_all_in_place:
-            self._use_only_in_place()
-        return super().wait_for_processes(run)
+        outdated = {name: None for name in names if inherited[name] != self.settings.variables.values[name]}
+        return pickle_alone(change_variables_in_place, (self.settings.changes.in_place | outdated,))
 
     def keep_in_place(self, reason: Exception) -> bool:
-        if self.is_in_place or self._run is None:
+        if self.census.is_in_place or self.census.run is None:
             return False
-        self._wait_for_workers(self._run)  # they may have been released
-        if not self._count(self._run, [IN_PLACE_LABEL]).workers:
+        self.census.wait_for_workers(self.census.run)  # they may have been released
+        if not self.census.count(self.census.run, [IN_PLACE_LABEL]).workers:
             return False
         POOLS.needs_hosts_in_place = True
         NOTICES.add(f"Only the hosts that work in place get calls, because the others cannot:\n\t{reason}")
-        self._use_only_in_place()
+        self.census.use_only_in_place()
+        self._code = None
         return True
 
-    def _use_only_in_place(self) -> None:
-        if not self.is_in_place:
-            self.is_in_place = True
-            self._labels = (*self._labels, IN_PLACE_LABEL)
-            self._code = None
-
     def note_demand(self, tasks: int) -> None:
+        """Report the number of tasks that workers could be running."""
         self._hub.note_demand(self._id, min(tasks, self.max_running or tasks), has_state=self.has_state)
-
-    def recount(self, run: Run) -> None:
-        self._hub.check()
-        self._check_room()
-        super().recount(run)
-
-    def _check_room(self) -> None:
-        if not POOLS.applied:  # the inputs may still be on their way
-            return
-        if get_root_allowance(self._hub.directory).has_room():
-            return
-        if self._falls_back:
-            self.is_full = True
-            NOTICES.add(reasons.FULL_ROOT.explain("The rest of the program"))
-        else:
-            NOTICES.add(f"Calls may not run here, so hosts continue although {reasons.FULL_ROOT.cause}.")
 
     def announce(self, layer: Layer, state: State) -> None:
         if layer.imported and self._imitates_fork and self._hub.check().may_run_in_place:
@@ -186,12 +208,12 @@ class OwnHosts(OtherMachines):
                 f"{list_names(layer.imported)} cannot be pickled, and a host would have to run the script again",
                 hint="create such objects in the pool's initializer",
             )
-        if self.layout.offered and not self.is_in_place:
+        if self.layout.offered and not self.census.is_in_place:
             NOTICES.disclose("Added hosts get the files that calls open, apart from keys and hidden files.")
-        inherits = not self._passes_variables if self.is_in_place else self._hub.check().has_added
+        inherits = not self._passes_variables if self.census.is_in_place else self._hub.check().has_added
         if inherits:  # nothing observes the lookups of compiled code
-            self._announce_withheld(self.variables.doubtful)
-        if not self.is_in_place:
+            announce_withheld(self.settings.variables.doubtful)
+        if not self.census.is_in_place:
             super().announce(layer, state)
 
     def find_route(self, name: str, state: State, run: Run, snapshot: ContentRef | None = None) -> PickledRoute:
@@ -202,13 +224,6 @@ class OwnHosts(OtherMachines):
                 raise
         return super().find_route(name, state, run)
 
-    def _wait_for_workers(self, run: Run) -> KindSupport:
-        while not (support := self._count(run, self._labels)).workers:
-            self._hub.check()
-            self._hub.note_demand(_WITHOUT_WORKERS, 1, has_state=False)
-            run.closed.sleep(_CHECK_INTERVAL_S)
-        return support
-
     def _collect(self, modules: Sequence[str]) -> Project:
         project = super()._collect(modules)
         if project.layout is None:
@@ -217,7 +232,7 @@ class OwnHosts(OtherMachines):
         return attrs.evolve(project, layout=layout)
 
     def _prepare(self, run: Run, project: Project) -> Project:
-        self._wait_for_workers(run)  # they may have been released
+        self.census.wait_for_workers(run)  # they may have been released
         releases = project.dependencies.releases
         self._hub.allow_wheels([(one.name, wheel.url, wheel.sha256) for one in releases for wheel in one.wheels])
         return super()._prepare(run, project)

@@ -64,15 +64,15 @@ def list_dependencies(
     if "optimize" in settings:
         values["the option -O"] = settings["optimize"]
     values |= {f"the variable {name}": value for name, value in variables.items()}
-    if not ARGUMENT_READERS.isdisjoint(state.names):
+    if not ARGUMENT_READERS.isdisjoint(state.search.names):
         values["the command line"] = sys.argv
     if is_fork:
         values["the seed of NumPy"] = read_seeded_state()
     if state.sharing.digest and pool.recorder.runs.has_new_keys:
         values["the set of objects that the globals share"] = state.sharing.digest
-    modules = frozenset(state.modules)
-    if not _MODULE_LOOKUPS.isdisjoint(state.names):
-        modules = modules.union(state.list_loaded())
+    modules = frozenset(state.search.modules)
+    if not _MODULE_LOOKUPS.isdisjoint(state.search.names):
+        modules = modules.union(state.search.list_loaded())
     files = set(code)
     for module in list_imported(modules):
         if module.distribution is None:

@@ -291,7 +291,7 @@ class HelperLane(Lane):
         self._start(sender, group, shipment)
 
     def _start(self, sender: Sender, group: Group, shipment: Shipment) -> None:
-        is_isolated = sender.swarm.are_isolated
+        is_isolated = sender.swarm.census.are_isolated
         context = attrs.evolve(group.calls[0].context, shipment=sender.isolate(shipment) if is_isolated else shipment)
         sent = Group([attrs.evolve(call, context=context, receiver=_NOBODY) for call in group.calls], group.limit_s)
         with self._lock:

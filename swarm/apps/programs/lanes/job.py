@@ -21,6 +21,7 @@ from swarm.apps.programs import reasons
 from swarm.apps.programs.calls import Call, SharedChunk
 from swarm.apps.programs.counts import WORK, count_progress
 from swarm.apps.programs.job.overdue import OverdueGroups, list_separators
+from swarm.apps.programs.job.own_hosts import OwnHosts
 from swarm.apps.programs.job.shipment import Shipment, draft_group
 from swarm.apps.programs.job.swarms import OtherMachines, ThisMachine
 from swarm.apps.programs.lanes.base import Finish, Group, Lane, Outcome, Reader
@@ -94,12 +95,12 @@ class JobLane(Lane):
 
     @property
     def size(self) -> int:
-        return self._swarm.size
+        return self._swarm.census.size
 
     @property
     def round_trip_s(self) -> float:
         if self._round_trips < _MIN_ROUND_TRIPS:
-            return min(_MAX_ROUND_TRIP_S, self._round_trip_s, _REQUESTS_PER_TASK * self._swarm.round_trip_s)
+            return min(_MAX_ROUND_TRIP_S, self._round_trip_s, _REQUESTS_PER_TASK * self._swarm.census.round_trip_s)
         return min(_MAX_ROUND_TRIP_S, self._round_trip_s)
 
     @property
@@ -111,15 +112,15 @@ class JobLane(Lane):
         return self._dispatcher.connected.result().run
 
     def accepts(self, call: Call) -> bool:
-        must_move = self._swarm.lacks_python and self._swarm.gaps is not None
-        return self._router.admits(call) and not (must_move or self._swarm.is_full)
+        must_move = self._swarm.census.lacks_python and self._swarm.gaps is not None
+        return self._router.admits(call) and not (must_move or self._swarm.census.is_full)
 
     def run(self, group: Group, finish: Finish) -> None:
         if group.name in self._missed and self._swarm.gaps is None:
             raise _describe_missed(group.name, self._missed[group.name])
         if error := self._router.errors.get(f"{group.name}()"):
             raise error.with_traceback(None)
-        if self._python_error is not None and self._swarm.lacks_python:
+        if self._python_error is not None and self._swarm.census.lacks_python:
             raise self._python_error.with_traceback(None)
         with self._lock:
             attempts = _Attempts(group, finish)
@@ -210,7 +211,7 @@ class JobLane(Lane):
 
     def poll(self, finished: int, submitted: int, waiting: int) -> None:
         self._cancel_abandoned()
-        if isinstance(self._swarm, OtherMachines):
+        if isinstance(self._swarm, OwnHosts):
             tasks = len(self._running) + len(self._samples)
             self._swarm.note_demand(tasks + waiting if tasks else 0)  # each waiting call may become a task
         if finished < submitted:
@@ -222,22 +223,22 @@ class JobLane(Lane):
                 unfinished=submitted - finished,
                 processes=self.size,
             )
-            self._swarm.recount(self.get_run())
-            if self._swarm.lacks_python:
+            self._swarm.census.recount(self.get_run())
+            if self._swarm.census.lacks_python:
                 self._return_groups()
-            elif self._swarm.are_isolated and not self._swarm.is_sharing and self.size > 1:
+            elif self._swarm.census.are_isolated and not self._swarm.is_sharing and self.size > 1:
                 self._split_overdue()
 
     def use_idle(self) -> None:
         """Copy the tasks of workers that are slow or offline."""
-        if self._swarm.stragglers is None:
+        if self._swarm.census.stragglers is None:
             return
         with self._lock:
             running = list(self._running.values())
             idle = self.size - sum(not task.future.done() for one in running for task in one.tasks)
             by_task = {task: one for one in running if len(one.tasks) == 1 and (task := one.tasks[0].task_id)}
         tasks = {task: (one.group.name, len(one.group.calls)) for task, one in by_task.items()}
-        for task, slow in self._swarm.stragglers.select(self.get_run(), tasks, idle).items():
+        for task, slow in self._swarm.census.stragglers.select(self.get_run(), tasks, idle).items():
             with self._lock:
                 if not by_task[task].is_decided:
                     self._send(by_task[task], avoids=slow)
@@ -287,7 +288,7 @@ class JobLane(Lane):
         assert isinstance(self._swarm, OtherMachines)  # noqa: S101 -- the local swarm has this Python
         if not self._running:
             return
-        error = self._swarm.build_python_error(self.get_run())
+        error = self._swarm.census.build_python_error(self.get_run())
         may_move = self._swarm.gaps is not None
         if may_move:
             obstacle = reasons.MISSING_PYTHON.about(OWN_PYTHON)._replace(remedy=str(error.hint))
@@ -315,7 +316,7 @@ class JobLane(Lane):
         context = group.calls[0].context
         assert context.function is not None and context.shipment is not None  # noqa: S101, PT018
         draft = draft_group(context.function, context.shipment, group.calls, group.limit_s, key)
-        if (shared := group.calls[0].shared) and not self._swarm.are_isolated:
+        if (shared := group.calls[0].shared) and not self._swarm.census.are_isolated:
             shared.exposed_until = max(shared.exposed_until, group.calls[-1].offset + 1)
         if attempts.tasks:
             draft.route = attrs.evolve(draft.route, labels=tuple({*draft.route.labels, ISOLATED_LABEL}))
@@ -403,8 +404,8 @@ class JobLane(Lane):
         suspects: set[int] = set()
         if outcomes.count:
             indexes = indexes[: outcomes.count]
-            if self._swarm.stragglers is not None:
-                self._swarm.stragglers.record_result(used.name, result, len(indexes))
+            if self._swarm.census.stragglers is not None:
+                self._swarm.census.stragglers.record_result(used.name, result, len(indexes))
             suspects.update(outcomes.list_doubtful(has_new_packages=used.refresh() is not used))
             suspects.intersection_update(indexes[1:])  # the failure of the first call is the task's own
         elif len(calls) > 1 and self._may_split(outcomes):
@@ -451,7 +452,7 @@ class JobLane(Lane):
             return True
         self._router.record(f"{group.name}()", reasons.CHANGED_ARGUMENT, is_explained=False)
         NOTICES.add(reasons.CHANGED_ARGUMENT.explain(f"A call of {group.name}()"))
-        if not self._swarm.are_isolated:
+        if not self._swarm.census.are_isolated:
             warn_of_divided_chunk(group.name)
         return False
 

@@ -28,7 +28,7 @@ from swarm.apps.programs.names import unwrap_partial
 from swarm.apps.programs.notices import NOTICES, warn_of_divided_chunk
 from swarm.apps.programs.pickles.globals import Globals
 from swarm.apps.programs.pickles.reducers import Reductions, repeat_in_loky
-from swarm.apps.programs.pickles.state import State
+from swarm.apps.programs.pickles.search import Search
 from swarm.apps.programs.reasons import NeedsThisMachine
 from swarm.apps.programs.recorder import Recorder
 from swarm.apps.programs.resuming.records import OWN_PREFIX, TaskKey
@@ -80,7 +80,7 @@ class OwnLane(ProcessLane):
             search_libraries()
             count_pending_c_output()
             pkgutil.resolve_name(MAIN)  # its first use compiles a pattern
-            self._inherited = frozenset(first.state.list_main_names())
+            self._inherited = frozenset(first.state.snapshot.namespaces[MAIN])
         elif not processes.is_loky and _can_import_main(processes, first):
             self._inherited = read_script().names
             first.script = read_script()
@@ -103,7 +103,7 @@ class OwnLane(ProcessLane):
             return True
         if self._inherited is None or self.list_layers(program):
             return False
-        return not program.state.has_new_definitions(self._inherited)
+        return not program.state.search.has_new_definitions(self._inherited)
 
     def pickle_chunk(self, chunk: Chunk, reductions: Reductions | None = None) -> bytes:
         """Pickle calls that are not prepared."""
@@ -253,7 +253,7 @@ def _can_import_main(processes: Processes, program: Globals) -> bool:
     if has_initializer and script.is_guarded(program.state.line):
         return True
     try:
-        State(origin=program.state).pickle_part(processes.initargs)
+        Search(program.state.snapshot).pickle_part(processes.initargs)
     except (NeedsThisMachine, pickle.PicklingError, TypeError):  # only multiprocessing can pass a lock
         return True
     return False

@@ -24,6 +24,7 @@ from swarm.apps.programs.encoding.settings import read_settings
 from swarm.apps.programs.forks import DIGEST_LIMITS
 from swarm.apps.programs.guest.layers import add_global
 from swarm.apps.programs.loading import load
+from swarm.apps.programs.pickles.layers import LayerPickler
 from swarm.apps.programs.pickles.snapshot import Global
 from swarm.apps.programs.pickles.state import State
 from swarm.apps.programs.reasons import NeedsThisMachine, Obstacle
@@ -62,7 +63,7 @@ class Globals:
 
     Attributes:
         number: It is higher than that of all earlier ones.
-        state: Pickles the calls.
+        state: Its search pickles the calls.
         lock: Guards that.
         environment: The program's variables.
         settings: Its other settings. Some belong to the thread that creates the pool.
@@ -91,13 +92,13 @@ class Globals:
         self._measure: tuple[int, ...] = ()
         self._added: Final[set[str]] = set()
         self._pickler: Pickler | None = None
-        self._whole: State | None = None
+        self._whole: LayerPickler | None = None
 
     def release(self) -> None:
         """Let go of the program's objects, so that they are finalised when it expects."""
         with self.lock:
             self.is_released = True
-            self.state.release()
+            self.state.search.release()
             self.handlers.clear()
             self.option_functions.clear()
             self._pickler = None
@@ -113,12 +114,12 @@ class Globals:
     def digest(self) -> None:
         """Give the state the fingerprints of the initializer and of the new globals, as the own lane has them."""
         self.state.digest_globals()
-        if self.script is not None and self._find_diverging(self.state.values):
+        if self.script is not None and self._find_diverging(self.state.search.values):
             self.state.add_fingerprint("the script", self.script.source)
 
     def find_change(self, sent: State) -> Obstacle | None:
         """Describe a global that another state has with another value than some of the own lane's processes."""
-        if name := self._find_diverging(self.state.values | sent.values):
+        if name := self._find_diverging(self.state.search.values | sent.search.values):
             return reasons.DIVERGING_GLOBAL.about(name)
         if self._snapshot.is_reforked:
             with self.lock:
@@ -140,9 +141,9 @@ class Globals:
     def list_missing(self, inherited: frozenset[str]) -> Sequence[bytes]:
         """Return the layers for processes that have some names of the main module."""
         with self.lock:
-            if self._measure != self.state.measure():
+            if self._measure != self.state.search.measure():
                 self.state.digest_globals()
-                self._measure = self.state.measure()
+                self._measure = self.state.search.measure()
                 if layer := b"".join(self._pickle_missing(inherited)):
                     self._layers.append(layer)
             return tuple(self._layers)
@@ -152,16 +153,16 @@ class Globals:
         with self.lock:
             if self._whole is None:
                 load("swarm.apps.programs.guest.runner")  # the steps are named after that module
-                self._whole = State(origin=self.state)
-                self._whole.pickle_part((initializer, initargs))
-            if self._measure != self.state.measure():
-                self._whole.follow()
+                self._whole = LayerPickler(State(origin=self.state))
+                self._whole.state.search.pickle_part((initializer, initargs))
+            if self._measure != self.state.search.measure():
+                self._whole.state.search.follow(self.state.search)
                 try:
                     layer = self._whole.take_layer()
                 except NeedsThisMachine as exc:
                     hint = 'create the pool under: if __name__ == "__main__":'
                     raise ConfigurationError(f"new processes cannot get {exc}", hint=hint) from None
-                self._measure = self.state.measure()
+                self._measure = self.state.search.measure()
                 self._layers.append(b"" if layer is None else layer.data)
                 if len(self._layers) == 1 and initializer is not None:
                     self._layers.append(self._whole.pickle_step(initializer, *initargs))
@@ -183,9 +184,9 @@ class Globals:
         return None
 
     def _pickle_missing(self, inherited: frozenset[str]) -> Iterable[bytes]:
-        for key, value in self.state.values.items():
+        for key, value in self.state.search.values.items():
             is_missing = key.module == MAIN and key.name not in inherited and not key.name.startswith("__")
-            if not is_missing or key.name in self._added or key in self.state.stored:
+            if not is_missing or key.name in self._added or key in self.state.search.stored:
                 continue
             self._added.add(key.name)
             known = {name: one for name, one in vars(sys.modules[MAIN]).items() if name in inherited}

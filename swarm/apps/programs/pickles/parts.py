@@ -27,7 +27,7 @@ from swarm.apps.programs.pickles.own_modules import is_own
 from swarm.apps.programs.pickles.reducers import Reductions
 from swarm.apps.programs.pickles.references import Pickled
 from swarm.apps.programs.pickles.restrictions import check_portable
-from swarm.apps.programs.pickles.state import State
+from swarm.apps.programs.pickles.search import Search
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import ConfigurationError
 
@@ -137,10 +137,10 @@ class CallPickler:
         reductions: Those of the present chunk.
     """
 
-    def __init__(self, state: State, parts: Parts, scope: object, *, is_joblib: bool) -> None:
+    def __init__(self, search: Search, parts: Parts, scope: object, *, is_joblib: bool) -> None:
         self.copied: tuple[int, ...] = ()
         self.reductions = Reductions(is_joblib=is_joblib)
-        self._state: Final = state
+        self._search: Final = search
         self._parts: Final = parts
         self._scope: Final = scope
         self._is_joblib: Final = is_joblib
@@ -214,7 +214,7 @@ class CallPickler:
 
     def _pickle(self, value: object, count: int, *, unshared: object = None) -> Pickled:
         earlier = [link.pickled for link in self._chain[:count]]
-        return self._state.pickle_part(value, earlier, self.reductions.reduce, unshared=unshared)
+        return self._search.pickle_part(value, earlier, self.reductions.reduce, unshared=unshared)
 
     def _link_shared(self, function: object) -> int:
         """Begin the chain with a function and the chunk's shared objects, and return the number of their parts."""
@@ -228,7 +228,7 @@ class CallPickler:
         if position < len(self._chain) and self._chain[position].value is value:
             return True
         if not position:
-            self._state.add_called(value)
+            self._search.add_called(value)
         modules = self.reductions.modules
         modules.clear()
         pickled = self._pickle(value if position else (value, self._scope), position)

@@ -119,7 +119,7 @@ class Sampler:
         for group, started_ns in reversed(self._candidates.copy().items()):
             evidence = _evidence[group.name]
             basis = self._find_basis(group.calls[0])
-            if basis is None or evidence.is_running or not sender.swarm.are_isolated:
+            if basis is None or evidence.is_running or not sender.swarm.census.are_isolated:
                 continue
             # Many calls skip their work if they find their outputs, so such a sample can only prove equality.
             may_see_outputs = bool(self._pool.layout.writable) and started_ns < basis.made_ns

@@ -122,7 +122,9 @@ class Sample:
         outcomes = self._start([self._call, second], route, reports_randomness=True)()
         self._copies.extend((_read_copy(outcomes, 0), _read_copy(outcomes, 1)))
         state = self._call.context.globals.state
-        has_generator = bool(state.generators) or "Random" in state.names  # the worker does not observe those
+        has_generator = (
+            bool(state.search.generators) or "Random" in state.search.names
+        )  # the worker does not observe those
         self._compare(is_random=has_generator or outcomes.peek(2)[1] is not False)
 
     def _start(self, calls: list[Call], route: SentPickledRoute, **options: object) -> Callable[[], Outcomes]:

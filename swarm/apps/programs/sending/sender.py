@@ -21,16 +21,18 @@ from swarm.apps.programs.files.uploads import MAX_COPIED_BYTES, upload_pickle
 from swarm.apps.programs.guest import runner
 from swarm.apps.programs.guest.own import Invocation
 from swarm.apps.programs.imitation.workers import Imitation
+from swarm.apps.programs.job.census import UnsuitableWorkers
 from swarm.apps.programs.job.own_hosts import OwnHosts
 from swarm.apps.programs.job.shipment import Shipment
-from swarm.apps.programs.job.swarms import OtherMachines, ThisMachine, UnsuitableWorkers
+from swarm.apps.programs.job.swarms import OtherMachines, ThisMachine
 from swarm.apps.programs.keys.fingerprints import list_dependencies
 from swarm.apps.programs.lanes.job import JobLane
 from swarm.apps.programs.names import name_program
 from swarm.apps.programs.pickles.digests import digest_stable
 from swarm.apps.programs.pickles.globals import Globals
+from swarm.apps.programs.pickles.layers import Layer, LayerPickler
 from swarm.apps.programs.pickles.parts import MAX_INLINE_PART_BYTES, MIN_PART_BYTES, Copies, Part, Parts, are_plain
-from swarm.apps.programs.pickles.state import Layer, State
+from swarm.apps.programs.pickles.state import State
 from swarm.apps.programs.placement import Placement
 from swarm.apps.programs.pool import PoolSettings
 from swarm.apps.programs.reasons import NeedsThisMachine
@@ -81,13 +83,14 @@ class Sender:
     def begin(self, program: Globals) -> None:
         """Let later calls have other globals."""
         self.program = program
-        self._state = State(self.swarm.check, origin=program.state, uses_keeper=True, is_late=self._is_late)
-        self._layers: list[Part] = []
         self._settings = self.swarm.read_settings(program)
-        self._unsent = [Layer(self._state.pickle_step(runner.begin, self._settings), [], [])]
+        self._state = State(self._settings, origin=program.state, uses_keeper=True, is_late=self._is_late)
+        self._pickler = LayerPickler(self._state)
+        self._layers: list[Part] = []
+        self._unsent = [Layer(self._pickler.pickle_step(runner.begin, self._settings.values), [], [])]
         self._imitation: Imitation | None = None
         if isinstance(self.swarm, OtherMachines):
-            self._imitation = Imitation(self._pool, self.swarm, program, self._state)
+            self._imitation = Imitation(self._pool, self.swarm, program, self._pickler)
             self._unsent.append(Layer(self._imitation.pickle_start(), [], []))
         if isinstance(self.swarm, OwnHosts):
             self._unsent.append(Layer(self.swarm.pickle_variables(), [], []))
@@ -103,13 +106,13 @@ class Sender:
         return self._state if isinstance(self.swarm, OtherMachines) else None
 
     def release(self) -> None:
-        self._state.release()
+        self._pickler.release()
         self._imitation = None
 
     def count_processes(self) -> int:
         """Return the number of calls that can run at once. This waits until there is a worker."""
         try:
-            return self.swarm.size or self.swarm.wait_for_processes(self.lane.get_run())
+            return self.swarm.census.size or self.swarm.census.wait_for_processes(self.lane.get_run())
         except ConfigurationError as exc:
             self.is_refused = not isinstance(exc, UnsuitableWorkers)
             raise
@@ -118,18 +121,18 @@ class Sender:
         """Raise ``NeedsThisMachine`` if the initializer does."""
         state = State(origin=self.program.state, uses_keeper=True)
         self._pickle_initializer(state)
-        state.take_layer()
+        LayerPickler(state).take_layer()
 
     def check_call(self, name: str, parts: Sequence[Part], data: bytes, invocation: Invocation | None = None) -> None:
         """Raise ``ConfigurationError`` if a call's own pickles have a secret."""
         subject = f"a call of {name}()"
         for part in parts:
             if not part.is_checked:
-                self.swarm.check(part.read(), subject)
+                self._settings.check(part.read(), subject)
                 part.is_checked = True
         # The search would slow down the shortest calls.
         if invocation is None or invocation[2] or not _NUMBERS.issuperset(map(type, invocation[1])):
-            self.swarm.check(data, subject)
+            self._settings.check(data, subject)
 
     def ship(self, name: str, map_key: object, arguments: object = None) -> Shipment:
         """Send the code, globals and files for a call that has been pickled.
@@ -138,23 +141,23 @@ class Sender:
             NeedsThisMachine: This and all later calls must run on the own lane.
             ConfigurationError: Neither this nor any later call can be sent.
         """
-        if self._measure != self.program.state.measure():
+        if self._measure != self.program.state.search.measure():
             self._shipments.clear()
-            measure = self.program.state.measure()
-            self._state.follow()
+            measure = self.program.state.search.measure()
+            self._state.search.follow(self.program.state.search)
             self._send_state(name)  # the bundle's notices cover the shared files that it has
             self._fingerprint = self._define(name)
             self._measure = measure
         try:
             self._send_files(map_key, arguments)
         except ConfigurationError as exc:
-            if not (self.swarm.is_in_place or self.swarm.keep_in_place(exc)):
+            if not (self.swarm.census.is_in_place or self.swarm.keep_in_place(exc)):
                 raise
             self._tracker = None  # calls that run in place need no list of the files
             self._files = shared_files.Version()
             self._shipments.clear()
         if name not in self._shipments:
-            self._shipments[name] = self._create_shipment(name, tuple(sorted(self._state.own_modules)))
+            self._shipments[name] = self._create_shipment(name, tuple(sorted(self._state.search.own_modules)))
         return self._shipments[name]
 
     def share(self, parts: Iterable[Part], *, is_full: bool = False, is_shared: bool = False) -> None:
@@ -197,7 +200,7 @@ class Sender:
             if not self._is_late:
                 self._pool.recorder.observe_files(self._tracker, changed)
             version = shared_files.Version()
-            if self._uploader is not None and not self.swarm.is_in_place:
+            if self._uploader is not None and not self.swarm.census.is_in_place:
                 version = self._uploader.send(changed)
         if version != self._files:
             self._files = version
@@ -216,13 +219,13 @@ class Sender:
         dependencies = list_dependencies(
             state,
             self._pool,
-            self._settings,
+            self._settings.values,
             choice=(type(self.swarm), self.swarm.may_pickle, options.labels, options.trusted_only, options.acceptance),
-            variables=self.swarm.list_variables(self._settings),
+            variables=self._settings.list_variables(),
             is_fork=self.swarm.is_fork,
             code=self.swarm.list_sent_code(),
         )
-        return self._pool.recorder.define(name, dependencies, state.generators)
+        return self._pool.recorder.define(name, dependencies, state.search.generators)
 
     def _create_shipment(self, name: str, own_modules: tuple[str, ...] | None) -> Shipment:
         initializer = None
@@ -253,10 +256,10 @@ class Sender:
 
     def _build_initializer(self) -> Part:
         data = self._pickle_initializer(self._state)
-        self.swarm.check(data, "the initializer")
+        self._settings.check(data, "the initializer")
         if not self._state.snapshot.is_inherited:
             return self._parts.find(data)
-        reference = self._state.inherit_initializer()
+        reference = self._pickler.inherit_initializer()
         return Part(digest_stable(data), reference, len(reference))
 
     def _pickle_initializer(self, state: State) -> bytes:
@@ -274,14 +277,14 @@ class Sender:
             raise ConfigurationError("the pool was interrupted while it read the globals; create a new one")
         self._is_interrupted = True
         position = len(self._unsent)
-        self._unsent += filter(None, [self._state.take_layer()])
+        self._unsent += filter(None, [self._pickler.take_layer()])
         if self._imitation is not None:
             self._imitation.check_calls()
         self._is_interrupted = False
-        if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.names):
+        if not self._has_arguments and not ARGUMENT_READERS.isdisjoint(self._state.search.names):
             self._has_arguments = True
             step = pickle_alone(runner.set_global, ("sys", "argv", sys.argv))
-            self.swarm.check(step, "the command line")
+            self._settings.check(step, "the command line")
             self._unsent.insert(position, Layer(step, ["sys.argv"], []))  # loading a value may read them
         self.count_processes()  # nothing is sent without both consents
         self.swarm.find_route(name, self._state, self.lane.get_run())  # nor are the globals of a withheld module
@@ -290,7 +293,7 @@ class Sender:
             self._unsent += self._imitation.take_layers()
             self._is_interrupted = False
             self.swarm.find_route(name, self._state, self.lane.get_run())
-        if variables := self.swarm.release_variables(self._state):
+        if isinstance(self.swarm, OtherMachines) and (variables := self.swarm.release_variables(self._state)):
             self._unsent.insert(0, variables)  # modules read them on import
         for layer in self._unsent:
             self.swarm.announce(layer, self._state)

@@ -197,9 +197,9 @@ class Model(pydantic.BaseModel): x: int = 1
 class Point: x: int
 
 state = State()
-state.pickle_part([Cross, Blur, Run, Shown, Forest, Kind, Shape, Pair, Row, Model, Point])
+state.search.pickle_part([Cross, Blur, Run, Shown, Forest, Kind, Shape, Pair, Row, Model, Point])
 obstacles = []
-Definitions(state, obstacles.append).check_copies()
+Definitions(state.search, obstacles.append).check_copies()
 print(json.dumps([one.remedy for one in obstacles]))
 """
 EFFECTS = """
@@ -308,18 +308,19 @@ LEXERS = """
 import json, swarm.apps.programs.core
 from http import HTTPStatus
 from pygments.lexers import JsonLexer, PythonLexer
+from swarm.apps.programs.pickles.layers import LayerPickler
 from swarm.apps.programs.pickles.state import State
 from swarm.apps.programs.imitation.definitions import Definitions
 
 LEXERS = [PythonLexer()]
 own = State()
 own.snapshot.keep()
-own.pickle_part({})
+own.search.pickle_part({})
 sent = State(origin=own, uses_keeper=True)
-sent.follow()
-sent.take_layer()
+sent.search.follow(own.search)
+LayerPickler(sent).take_layer()
 obstacles = []
-Definitions(sent, obstacles.append).check_copies()
+Definitions(sent.search, obstacles.append).check_copies()
 print(json.dumps([one.cause for one in obstacles]))
 """
 

@@ -4,7 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarm.apps.programs.job.swarms import OtherMachines
+from swarm.apps.programs.job.census import WorkerCensus
+from swarm.apps.programs.placement import Placement
 from swarm.content.calls import ISOLATED_LABEL
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX
 from swarm.wire.workers import KindSupport
@@ -21,12 +22,12 @@ def test_calls_return_from_an_isolated_worker_that_drops_its_python_between_two_
         own_labels.discard(PYTHON_LABEL)
         return KindSupport(workers=len(instances), instances=instances)
 
-    place = object.__new__(OtherMachines)
-    vars(place).update(job_options=SimpleNamespace(labels=(), trusted_only=False), gaps=object(), stragglers=None)
-    vars(place).update(max_running=1, _labels=(PYTHON_LABEL,), _isolation={})
+    pool = SimpleNamespace(processes=SimpleNamespace(max_workers=1), placement=Placement.BOTH)
+    job = SimpleNamespace(labels=(), trusted_only=False)
+    census = WorkerCensus(pool, job, SimpleNamespace(shared=()))
     run = SimpleNamespace(client=SimpleNamespace(kind_support=count))
 
-    place.recount(run)
-    place.recount(run)
+    census.recount(run)
+    census.recount(run)
 
-    assert place.lacks_python == is_isolated
+    assert census.lacks_python == is_isolated

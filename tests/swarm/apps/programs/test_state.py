@@ -23,22 +23,23 @@ from swarm.errors import ApiError, ConfigurationError
 from swarm.wire.workers import KindSupport
 
 SENDER = """
-import pickle, subprocess, sys
+import pickle, subprocess, sys, types
 from swarm.apps.programs.pickles import restrictions
 from swarm.apps.programs.guest import runner
 from swarm.apps.programs.encoding import settings
 from swarm.apps.programs.pickles import state
+from swarm.apps.programs.pickles.layers import LayerPickler
 
 class Sender:
     def __init__(self):
-        self.state = state.State(lambda *_: None)
-        self.layers = [self.state.pickle_step(runner.begin, settings.read_settings({}))]
+        self.pickler = LayerPickler(state.State(types.SimpleNamespace(check=lambda *_: None)))
+        self.layers = [self.pickler.pickle_step(runner.begin, settings.read_settings({}))]
         self.calls = []
 
     def add(self, function):
-        call = self.state.pickle_part((function, None)).data
+        call = self.pickler.state.search.pickle_part((function, None)).data
         try:
-            self.layers += [layer.data for layer in [self.state.take_layer()] if layer]
+            self.layers += [layer.data for layer in [self.pickler.take_layer()] if layer]
         except restrictions.NeedsThisMachine as reason:
             print(reason, flush=True)
         else:
@@ -253,7 +254,7 @@ FORMATS = {Kind.A: PLAIN}
 pool = sender.Sender()
 pool.add(lambda: Kind.A)
 pool.add(lambda: (PLAIN, FORMATS))
-print(pool.state.redefined)
+print(pool.pickler.redefined)
 """
     assert run_program(tmp_path, program) == ["['FORMATS']"]
 
@@ -276,14 +277,14 @@ def test_secret_variables_are_recognized_by_their_names_and_within_others(monkey
     secrets = {"API_KEY_2": "a1b2c3d4e5", "GH_PAT": "f6a7b8c9d0", "LAB_URL": "https://lab.example/a1b2c3d4e5/"}
     for name, value in (secrets | {"SORT_KEY": "timestamp", "LAB_MODE": "fast"}).items():
         monkeypatch.setenv(name, value)
-    place = create_place(None)
-    sent = place.read_settings(Globals(has_options=False))["variables"]
+    settings = create_place(None).read_settings(Globals(has_options=False))
+    sent = settings.values["variables"]
     assert sent["LAB_MODE"] == "fast"
     assert sent.keys().isdisjoint(secrets)
-    place.check(pickle.dumps("fromtimestamp"), "a call")
+    settings.check(pickle.dumps("fromtimestamp"), "a call")
     for value in (*secrets.values(), "-----BEGIN " + "PRIVATE KEY-----\nMIIE"):
         with pytest.raises(ConfigurationError, match="so it was not sent"):
-            place.check(pickle.dumps({"header": f"Bearer {value}"}), "a call")
+            settings.check(pickle.dumps({"header": f"Bearer {value}"}), "a call")
 
 
 @pytest.mark.parametrize(("count", "expected"), [(None, 20), (10_000, 20), (1, 1)])
@@ -291,7 +292,7 @@ def test_a_count_of_workers_describes_one_machine(count, expected):
     support = KindSupport(workers=2, may_send_code=True, cores=(4, 16))
     run = SimpleNamespace(client=SimpleNamespace(kind_support=lambda *_, **__: support))
     place = create_place(count)
-    assert place.wait_for_processes(run) == expected
+    assert place.census.wait_for_processes(run) == expected
 
 
 def test_a_budget_covers_all_jobs_of_a_program_but_not_their_cancelled_tasks():
