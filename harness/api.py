@@ -14,7 +14,7 @@ import json
 import re
 import resource
 import socket
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -27,8 +27,10 @@ from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.auth import digest_of, new_key
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.routes import ROUTES
+from rendezvous.api.routes import list_routes
 from rendezvous.api.spec.error_codes import refusals
+from rendezvous.application import RootApplication
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.directory import open_directory
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.root import open_root
@@ -40,6 +42,8 @@ from swarm.ipfs.cid import raw_cid
 from swarm.model import Role
 from swarm.protocol.signing import enrolment_digest, peer_id_from_seed, sign_enrolment
 from swarm.wire import Hello, NewTask, encode
+
+ROUTES = list_routes(APPLICATIONS)
 
 HELLO = Hello(version=__version__, kinds={"noop": "1", "fetch": "1"}, slots=8)
 
@@ -225,14 +229,16 @@ class ApiTestServer(TestServer):
 
 
 @contextlib.asynccontextmanager
-async def running_api(tmp_path: Path, **settings: Any) -> AsyncIterator[ApiHarness]:
+async def running_api(
+    tmp_path: Path, *, applications: Sequence[RootApplication] = APPLICATIONS, **settings: Any
+) -> AsyncIterator[ApiHarness]:
     """Start an API server. By default, it has no peer and admits any worker."""
     root_settings = RootSettings(data=tmp_path / "root", **{"p2p": False, "admission": "open", **settings})
     if root_settings.ledger is None and not root_settings.data.exists():
         with open_directory(root_settings.data, name=root_settings.name):
             write_empty_ledger(root_settings.data / "ledger.sqlite")
     async with contextlib.AsyncExitStack() as stack:
-        opened = await stack.enter_async_context(open_root(root_settings, stop=asyncio.Event()))
+        opened = await stack.enter_async_context(open_root(root_settings, applications, stop=asyncio.Event()))
         if opened.peer is not None:
             await opened.peer.ready()
         test_server = ApiTestServer(opened.app)

@@ -47,7 +47,9 @@ PRELOADED_MODULES: Final = (
     ),
     # The programs import these on demand.
     *("rendezvous.dashboard.app", "rendezvous.commands.operate", "rendezvous.peer.announce"),
-    *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables", "rendezvous.apps.crawler.robots.cache"),
+    *("rendezvous.ledger.cluster.election", "rendezvous.ledger.db.tables", "rendezvous.apps.table"),
+    *("rendezvous.apps.crawler.api.routes", "rendezvous.apps.crawler.deliveries"),
+    "rendezvous.apps.functions.api.routes",
     *("rendezvous.apps.crawler.family", "rendezvous.apps.crawler.api.job_reports", "rendezvous.apps.crawler.logins"),
     *("swarm.apps.crawler.jobs.options", "swarm.apps.crawler.worker.login_watch"),
     *("swarm.client.local", "swarm.apps.crawler.executors.crawl"),

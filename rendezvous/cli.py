@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from urllib.parse import urlsplit
 
 import attrs
@@ -53,6 +53,7 @@ from swarm.system.process.settings import bytes_size
 from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
+    from rendezvous.application import RootApplication
     from rendezvous.commands.display import RootDisplay
     from rendezvous.root import Ready
 
@@ -61,25 +62,39 @@ EXIT_LOCKED: Final = 6
 EXIT_ERROR: Final = 1
 
 
-def main(*, recovery_waits: RecoveryWaits | None = None) -> None:
+class _Overrides(NamedTuple):
+    """What the caller of ``run`` has changed about the root that it starts."""
+
+    recovery_waits: RecoveryWaits | None = None
+    applications: Sequence[RootApplication] | None = None
+
+
+def main(*, recovery_waits: RecoveryWaits | None = None, applications: Sequence[RootApplication] | None = None) -> None:
     """Run ``swarm-root`` as a console script."""
     configure_process()
-    sys.exit(run(sys.argv[1:], recovery_waits=recovery_waits))
+    sys.exit(run(sys.argv[1:], recovery_waits=recovery_waits, applications=applications))
 
 
-def run(arguments: list[str], *, recovery_waits: RecoveryWaits | None = None) -> int:
+def run(
+    arguments: list[str],
+    *,
+    recovery_waits: RecoveryWaits | None = None,
+    applications: Sequence[RootApplication] | None = None,
+) -> int:
     """Run a command line and print any error.
 
     Args:
         arguments: The command line, without the program's name.
         recovery_waits: Replaces the default waits of a root's recovery.
+        applications: Replaces the table of the applications that a root runs.
 
     Returns:
         The exit code: 0 on success, 2 for a usage or configuration error, 3 if a service is unreachable, 6 if the data
             directory is locked, and 1 for other errors.
     """
+    overrides = _Overrides(recovery_waits, applications)
     return run_program(
-        cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)), obj=recovery_waits
+        cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)), obj=overrides
     )
 
 
@@ -192,12 +207,17 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     else:
         configure(level=settings.log_level)
     add_location_to_log(settings)
-    if waits := click.get_current_context().find_object(RecoveryWaits):
+    waits, applications = click.get_current_context().ensure_object(_Overrides)
+    if waits is not None:
         settings = attrs.evolve(settings, recovery_waits=waits)
+    if applications is None:
+        from rendezvous.apps.table import APPLICATIONS
+
+        applications = APPLICATIONS
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
         try:
-            runner.run(_run(settings, display))
+            runner.run(_run(settings, applications, display))
         except SwarmError as exc:
             exc.hint = exc.hint and add_location(settings, exc.hint)
             raise
@@ -227,7 +247,7 @@ def _uvloop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     return uvloop.new_event_loop
 
 
-async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
+async def _run(settings: RootSettings, applications: Sequence[RootApplication], display: RootDisplay | None) -> None:
     import msgspec
 
     from rendezvous.api.installer.scripts import describe_lines
@@ -278,7 +298,7 @@ async def _run(settings: RootSettings, display: RootDisplay | None) -> None:
     try:
         if not is_this_machine(urlsplit(settings.url).hostname or ""):
             await asyncio.to_thread(load_wheel)  # ready() needs its digest, and must not block the API
-        await serve(settings, ready=ready, stop=stop, watch=display.watch if display else None)
+        await serve(settings, applications, ready=ready, stop=stop, watch=display.watch if display else None)
     finally:  # uvloop leaves the handlers installed, which would swallow Ctrl-C in the calling program
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.remove_signal_handler(number)

@@ -13,10 +13,12 @@ import asyncio
 import contextlib
 import hashlib
 import hmac
+import os
 import socket
 import time
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import attrs
@@ -28,17 +30,15 @@ from rendezvous.about import read_about
 from rendezvous.api.app import build_app
 from rendezvous.api.bootstrap import RootIdentity
 from rendezvous.api.descriptors import WANTED_DESCRIPTORS
-from rendezvous.api.families.steps import run_after_first_page
 from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.http.tls_site import require_https
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.payments_off import watch_owed_rewards
-from rendezvous.api.requester.outputs import check_allowed_outputs
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.tls import create_tls_context
-from rendezvous.apps.crawler.deliveries import Deliverer
+from rendezvous.application import RootApplication
 from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
@@ -47,6 +47,7 @@ from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.new_start import MarkNewStart
+from rendezvous.ledger.policy.outputs import AllowedOutput
 from rendezvous.ledger.policy.rate_limit import HOST_BURST
 from rendezvous.ledger.sampler import sample_progress
 from rendezvous.ledger.settings import LedgerSettings
@@ -141,6 +142,7 @@ class RootResources:
 
 async def serve(
     settings: RootSettings,
+    applications: Sequence[RootApplication],
     *,
     ready: Callable[[Ready], None],
     stop: asyncio.Event,
@@ -151,6 +153,7 @@ async def serve(
 
     Args:
         settings: The root's settings.
+        applications: The applications to run, such as those of ``rendezvous.apps.table``.
         ready: Called once the API is accepting requests.
         stop: Set to request a shutdown.
         watch: Runs after ``ready`` until the shutdown begins, to observe the workers.
@@ -169,7 +172,7 @@ async def serve(
     async with contextlib.AsyncExitStack() as stack:
         if reserved_socket is not None:
             stack.enter_context(reserved_socket)
-        root = await stack.enter_async_context(open_root(settings, stop=stop))
+        root = await stack.enter_async_context(open_root(settings, applications, stop=stop))
         if root.peer is not None:
             await root.peer.ready()
         if beside is not None:
@@ -221,7 +224,9 @@ async def serve(
 
 
 @contextlib.asynccontextmanager
-async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIterator[RootResources]:
+async def open_root(
+    settings: RootSettings, applications: Sequence[RootApplication], *, stop: asyncio.Event
+) -> AsyncIterator[RootResources]:
     """Open the root's resources and build the API server, without listening.
 
     Leaving the context stops the background tasks and the peer, closes the store and the ledger, and unlocks the
@@ -233,10 +238,10 @@ async def open_root(settings: RootSettings, *, stop: asyncio.Event) -> AsyncIter
         QueueUnreachable: The Redis server for ``--intake`` or ``--pacing`` is unreachable.
     """
     settings.check()
-    check_allowed_outputs(settings.allow_output, data=settings.data)
+    _check_allowed_outputs(settings.allow_output, data=settings.data)
     about = read_about(settings.about)
     async with contextlib.AsyncExitStack() as stack:
-        start = _open_data_directory(stack, settings)
+        start = _open_data_directory(stack, settings, applications)
         start.about = about
         _start_peer(stack, start)
         ledger = await _open_ledger(stack, start)
@@ -264,6 +269,7 @@ class _StartUp:
     """The state that the stages of ``open_root`` build up."""
 
     settings: RootSettings
+    applications: Sequence[RootApplication]
     directory: RootDirectory
     ledger_location: str
     identity: RootIdentity
@@ -274,7 +280,18 @@ class _StartUp:
     reconciler: Reconciler | None = None
 
 
-def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSettings) -> _StartUp:
+def _check_allowed_outputs(allowed: Sequence[AllowedOutput], *, data: Path) -> None:
+    """Raise ``ConfigurationError`` if requesters could write to the root's data directory."""
+    for entry in allowed:
+        if entry.is_directory and data.resolve().is_relative_to(os.path.realpath(entry.base_directory)):
+            raise ConfigurationError(
+                f"--allow-output {entry.name} contains the root's data directory", hint="allow a separate directory"
+            )
+
+
+def _open_data_directory(
+    stack: contextlib.AsyncExitStack, settings: RootSettings, applications: Sequence[RootApplication]
+) -> _StartUp:
     """Lock the data directory, and load the root's keys."""
     directory = stack.enter_context(open_directory(settings.data, name=settings.name))
     settings = _restrict_inspection(settings, directory)
@@ -292,7 +309,14 @@ def _open_data_directory(stack: contextlib.AsyncExitStack, settings: RootSetting
         signer = open_signer(settings.chain_key or directory.wallet, settings.passphrase_file)
     elif directory.contract_file.exists() and not directory.swarm.is_inspection:
         log.warning("payments_off", hint="this root has a contract; add --rpc URL to pay rewards")
-    return _StartUp(settings=settings, directory=directory, ledger_location=location, identity=identity, signer=signer)
+    return _StartUp(
+        settings=settings,
+        applications=applications,
+        directory=directory,
+        ledger_location=location,
+        identity=identity,
+        signer=signer,
+    )
 
 
 def _start_peer(stack: contextlib.AsyncExitStack, start: _StartUp) -> None:
@@ -366,6 +390,7 @@ async def _open_api_server(
     await ensure_operator_key(start.directory, ledger, start.identity)
     server = await build_server(
         start.settings,
+        start.applications,
         directory=start.directory,
         charter=start.identity,
         peer=start.peer_settings,
@@ -377,8 +402,8 @@ async def _open_api_server(
         about=start.about,
     )
     server = attach_peer(server, start.peer)
-    stack.push_async_callback(server.checks.aclose)
-    stack.push_async_callback(server.baselines.aclose)
+    for services in server.apps:
+        stack.push_async_callback(services.aclose)
     stack.push_async_callback(save_workers, server)
     return server
 
@@ -393,6 +418,7 @@ async def _open_intakes(stack: contextlib.AsyncExitStack, start: _StartUp, serve
             start.settings.intake,
             server.ledger,
             server.metrics,
+            server.families,
             network_id=start.identity.network_id,
             paid=start.identity.ethereum is not None,
             watch=server.watch,
@@ -427,7 +453,7 @@ async def _start_services(
         server.watch.run(),
     ]
     if not directory.swarm.is_inspection:
-        services += _list_acting_services(settings, server, directory, location=start.ledger_location)
+        services += _list_acting_services(start, server)
     if start.reconciler is not None:
         services += [start.reconciler.run(), start.reconciler.audit_daily(), _check_nonces(settings, server)]
     services += [intake.run() for intake in intakes]
@@ -482,24 +508,20 @@ def _restrict_inspection(settings: RootSettings, directory: RootDirectory) -> Ro
     return attrs.evolve(settings, p2p=False, rpc=None, intake=())
 
 
-def _list_acting_services(
-    settings: RootSettings, server: ApiServer, directory: RootDirectory, *, location: str
-) -> list[Coroutine[Any, Any, None]]:
+def _list_acting_services(start: _StartUp, server: ApiServer) -> list[Coroutine[Any, Any, None]]:
     """Return the services that change jobs or contact others by themselves, which a copy for inspection omits."""
     is_paid = server.publisher.charter.ethereum is not None
-    scheduler = Scheduler(
-        server.ledger, server.alerts, server.schedules_changed, paid=is_paid, review=server.review_job
-    )
+    scheduler = Scheduler(server.ledger, server.families, server.alerts, server.schedules_changed, paid=is_paid)
     services = [
-        run_after_first_page(server.ledger, lambda event: server.fields.run(event)),  # noqa: PLW0108 -- it is lazy
-        server.cleanup.run(location, settings),
+        server.cleanup.run(start.ledger_location, start.settings),
         server.space.run(),
         scheduler.run(),
-        Deliverer(server, directory.path / "exports.tmp").run(),
-        follow_recoveries(server, has_chain=is_paid, waits=settings.recovery_waits),
+        follow_recoveries(server, has_chain=is_paid, waits=start.settings.recovery_waits),
         watch_new_start(server),
-        notify_former_root(directory.swarm.former, server.publisher),
+        notify_former_root(start.directory.swarm.former, server.publisher),
     ]
+    for application in start.applications:
+        services += application.list_background_tasks(server)
     if server.webhook is not None:
         services.append(server.webhook.run())
     return services

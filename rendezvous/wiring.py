@@ -7,7 +7,6 @@ import contextlib
 import random
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import attrs
@@ -28,7 +27,7 @@ from rendezvous.api.dispatch.poll import PollHandler
 from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.dispatch.sessions import Sessions
 from rendezvous.api.dispatch.waker import Assigner, Waker
-from rendezvous.api.families.base import Services
+from rendezvous.api.families.steps import Families
 from rendezvous.api.faults import update_fault_alerts
 from rendezvous.api.http.auth import Keys, bearer, digest_of, new_invite, new_invite_secret, new_key
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
@@ -38,15 +37,12 @@ from rendezvous.api.operator.trust import update_trust_alerts
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.readiness import Readiness
 from rendezvous.api.resources import ApiServer, get_no_price
+from rendezvous.api.routes import list_routes
+from rendezvous.api.services import RootParts, RunningApplications
 from rendezvous.api.sockets import add_public_address
 from rendezvous.api.stalls import update_stall_alerts
 from rendezvous.api.versions import update_refusal_alert
-from rendezvous.apps.crawler.api.crawl_delay import CrawlDelays
-from rendezvous.apps.crawler.api.key_directory import KeyDirectory
-from rendezvous.apps.crawler.robots import MAX_WAIT_S
-from rendezvous.apps.crawler.robots.outages import Outages
-from rendezvous.apps.crawler.robots.store import RobotsStore
-from rendezvous.apps.crawler.spot_checks import SpotChecks
+from rendezvous.application import RootApplication
 from rendezvous.directory import RootDirectory
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
@@ -61,17 +57,13 @@ from rendezvous.settings import RootSettings
 from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import Inline, RootStore
 from swarm.errors import SwarmError
-from swarm.model import CRAWL_KIND, Role
-from swarm.protocol.agent import trusted_cas, user_agent
+from swarm.model import Role
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
-from swarm.system.net.urls import origin_of
-from swarm.system.process.lazy import lazy_instance
 from swarm.wire import EthereumSettings, PeerSettings, Requires
 from swarm.wire.components import Components
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
-    from rendezvous.apps.crawler.robots.cache import RobotsCache
     from rendezvous.chain.reconcile import Reconciler
     from rendezvous.peer.announce import Announcer
     from rendezvous.peer.thread import PeerThread
@@ -85,8 +77,6 @@ SAVE_INTERVAL_S: Final = 5.0
 CLUSTER_SYNC_INTERVAL_S: Final = 5.0
 #: Reads of up to this many rows run on the event loop. Larger ones would delay other requests.
 MAX_INLINE_READ_ROWS: Final = 32
-#: Longer robots.txt rules are fetched once by each worker instead of being attached to every grant.
-MAX_GRANTED_RULES_CHARS: Final = 2_048
 #: The invite printed at start-up is enough for a small fleet and lasts a day.
 START_INVITE_USES: Final = 1_000
 START_INVITE_S: Final = 86_400.0
@@ -148,6 +138,7 @@ def charter_of(settings: RootSettings, directory: RootDirectory, *, shared: bool
 
 async def build_server(
     settings: RootSettings,
+    applications: Sequence[RootApplication],
     *,
     directory: RootDirectory,
     charter: RootIdentity,
@@ -174,17 +165,6 @@ async def build_server(
     await ledger.call(ReleaseUntrusted())
     fleet.set_trusted(await ledger.read(lambda reader: reader.trusted_addresses()))
     fleet.load(await ledger.read(lambda reader: reader.workers(seen_since=ledger.now() - EVICT_AFTER_S)))
-    robots = lazy_instance(
-        "rendezvous.apps.crawler.robots.cache:RobotsCache",
-        agent=user_agent(settings.contact, role="root"),
-        tls=trusted_cas(settings.site_ca_file),
-        allow_private=settings.allow_private,
-        allow_unresolved=settings.allow_unresolved,
-        answer_within_s=MAX_WAIT_S,
-        outages=Outages(directory.outages),
-        store=RobotsStore(ledger),
-        signer=charter.signer,
-    )
     alerts = Alerts(wall=ledger.now) if reconciler is None else reconciler.alerts
     readiness = Readiness(ledger, clock=time.monotonic)
     monitor = AlertMonitor(
@@ -202,54 +182,59 @@ async def build_server(
             LEDGER_UNAVAILABLE: readiness.outage,
         },
     )
-    rules_of = partial(_get_cached_rules, robots)
-    baselines = lazy_instance("rendezvous.apps.crawler.quality.baselines:Baselines", ledger, store)
-    inputs = InputStore(ledger, store, charter.seed)
-    if settings.mode == "assign":
-        waker: Waker = Assigner(
-            ledger,
-            fleet,
-            metrics,
-            rng=rng,
-            store=store,
-            rules_of=rules_of,
-            clock=time.monotonic,
-            baselines=baselines,
-            inputs=inputs,
-        )
-    else:
-        pusher = Pusher(Services(ledger, store, baselines, inputs), fleet, metrics, rules_of, time.monotonic)
-        waker = Waker(ledger, fleet, metrics, rng=rng, pusher=pusher)
-    checks = SpotChecks(ledger, store, metrics, fleet)
     publisher = SettingsPublisher(charter, peer=peer, clock=time.time, cluster_roots=ledger.cluster.roots)
     # The programs of a local swarm have their own rate limits, which the ledger applies.
     ledger.programs.are_separated = settings.local and not settings.is_shared
-    host_rate = 0.0 if ledger.programs.are_separated else settings.host_rate
+    inputs = InputStore(ledger, store, charter.seed)
+    parts = RootParts(
+        settings=settings,
+        directory=directory,
+        identity=charter,
+        ledger=ledger,
+        store=store,
+        inputs=inputs,
+        fleet=fleet,
+        metrics=metrics,
+        alerts=alerts,
+    )
+    apps = RunningApplications([*filter(None, (application.create_services(parts) for application in applications))])
+    families = Families(ledger, apps)
+    assigns = settings.mode == "assign"
+    pusher = Pusher(
+        ledger=ledger,
+        fleet=fleet,
+        metrics=metrics,
+        families=families,
+        rng=rng,
+        clock=time.monotonic,
+        pushes_to_all=assigns,
+    )
+    waker = (
+        Assigner(ledger, fleet, metrics, rng=rng, pusher=pusher) if assigns else Waker(ledger, fleet, metrics, rng=rng)
+    )
     server = ApiServer(
         ledger=ledger,
         store=store,
-        robots=robots,
-        crawl_delays=CrawlDelays(ledger, rate_per_s=host_rate, clock=time.monotonic),
+        apps=apps,
+        families=families,
+        routes=list_routes(applications),
+        pusher=pusher,
         waker=waker,
         fleet=fleet,
         keys=Keys(ledger, clock=time.monotonic),
         publisher=publisher,
         components=_list_components(settings, charter),
-        baselines=baselines,
         inputs=inputs,
         polls=PollHandler(
-            baselines=baselines,
-            inputs=inputs,
             ledger=ledger,
             store=store,
             fleet=fleet,
             metrics=metrics,
-            rules_of=rules_of,
+            families=families,
             on_free_slots=waker.schedule_round,
             pushes=waker.pushes,
             roots=publisher.roots,
             network_id=charter.network_id,
-            checks=checks,
             vouchers=await _create_vouchers(ledger, signer, charter.ethereum),
             marks=None if directory.swarm.is_inspection else Marks(ledger, charter.seed),
         ),
@@ -273,28 +258,7 @@ async def build_server(
         accept=acceptor(charter.seed, signer, charter.ethereum),
         alerts=alerts,
         watch=monitor,
-        fields=lazy_instance(
-            "rendezvous.apps.crawler.quality.field_guard:FieldGuard",
-            ledger,
-            store,
-            alerts,
-            lazy_instance(
-                "rendezvous.apps.crawler.quality.recheck:Rechecks",
-                ledger,
-                lambda: charter.ethereum is None and CRAWL_KIND in fleet.kinds(),
-            ),
-        ),
         tiers=frozenset(settings.tier_shares),
-        key_directory=None if charter.signer is None else KeyDirectory(charter.signer, ledger),
-        previews=lazy_instance(
-            "rendezvous.apps.crawler.preview:Previews",
-            allow_private=settings.allow_private,
-            allow_unresolved=settings.allow_unresolved,
-            contact=settings.contact,
-            site_ca_file=settings.site_ca_file,
-        ),
-        checks=checks,
-        allowed_outputs=settings.allow_output,
     )
     return attrs.evolve(server, webhook=webhook_of(settings, server))
 
@@ -324,18 +288,6 @@ async def _create_vouchers(
 def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
     """Return whether a worker meets a task's requirements, ignoring rules that depend on its host, owner or history."""
     return check_capabilities(Requirements(tier="", kind=kind, requires=requires), facts) is None
-
-
-def _get_cached_rules(robots: RobotsCache, url: str) -> str | None:
-    """Return the robots.txt rules to attach to a grant.
-
-    Rules with a crawl delay are never attached. The task may have been granted before the delay took effect, so the
-    worker must request the rules and be told whether to wait.
-    """
-    cached = robots.get_cached(origin_of(url)) if url else None
-    if cached is None or cached.crawl_delay_s or len(cached.rules) > MAX_GRANTED_RULES_CHARS:
-        return None
-    return cached.rules
 
 
 @contextlib.contextmanager

@@ -17,6 +17,7 @@ from typing import Any
 import attrs
 
 from harness.ledger import World, new_task
+from rendezvous.api.families.steps import read_requested_checks
 from rendezvous.api.metrics import Metrics
 from rendezvous.apps.crawler.spot_checks import Difference, SpotChecks, describe_difference, find_unexpected_values
 from rendezvous.ledger.models.base import WorkerRef
@@ -180,7 +181,8 @@ class _Run:
             leases = self.world.claim(ref, want=self._swarm.slots)
             items = [self._fetch(ref, lease.task, lease.fence) for lease in leases]
             if items:
-                self.world.poll(ref, done=tuple(await self._checks.check(items, worker=ref, boot="")))
+                requested = await read_requested_checks(self._checks, items, ref)
+                self.world.poll(ref, done=tuple(await self._checks.check(items, requested, worker=ref, boot="")))
         for quarantine in self.world.reader.quarantines(now=self.world.now):
             stats = self._workers[quarantine.worker]
             stats.banned_after = len(stats.fetches)

@@ -15,16 +15,17 @@ from typing import Any, Final, TypeVar
 
 import attrs
 
+from harness.families import build_families
 from harness.ledger import World
 from harness.simulation.invariants import InvariantChecker
 from harness.simulation.time import Timeline
 from rendezvous.api.dispatch.event_buffer import EventStream
 from rendezvous.api.dispatch.notify import Notifier
 from rendezvous.api.dispatch.poll import PollHandler
+from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.metrics import Metrics
-from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.errors import refusal_of
 from rendezvous.fleet.registry import RESERVED_S, Fleet
 from rendezvous.ledger.cluster.clock import LedgerClock
@@ -217,18 +218,18 @@ class Root:
         self.fleet.load(reader.workers())
         self._metrics = Metrics()
         ledger: Any = _Ledger(self)
+        self._families = build_families(ledger, _Store(), self.fleet)
         self._waker = self._new_waker(ledger)
         self.poll_handler = PollHandler(
             ledger=ledger,
             store=_Store(),  # type: ignore[arg-type]
             fleet=self.fleet,
             metrics=self._metrics,
-            rules_of=lambda _url: None,
+            families=self._families,
             on_free_slots=self._schedule_round,
             pushes=self._waker.pushes,
             roots=lambda: tuple(root.peer for root in self._cluster.roots),
             network_id=NETWORK,
-            checks=SpotChecks(ledger, None, self._metrics, self.fleet),  # type: ignore[arg-type]
         )
         self.announcer = Announcer(
             self.fleet,
@@ -255,15 +256,16 @@ class Root:
     def _new_waker(self, ledger: Any) -> Waker:
         if not self._mode_assign:
             return Waker(ledger, self.fleet, self._metrics, rng=self._rng)
-        return Assigner(
-            ledger,
-            self.fleet,
-            self._metrics,
+        pusher = Pusher(
+            ledger=ledger,
+            fleet=self.fleet,
+            metrics=self._metrics,
+            families=self._families,
             rng=self._rng,
-            store=None,  # type: ignore[arg-type]  # results are inline, so the store is unused
-            rules_of=lambda _url: None,
             clock=lambda: self._timeline.now,
+            pushes_to_all=True,
         )
+        return Assigner(ledger, self.fleet, self._metrics, rng=self._rng, pusher=pusher)
 
     def _ready(self, events: Sequence[LedgerEvent]) -> None:
         self._waker.ready(events)

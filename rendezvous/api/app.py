@@ -30,7 +30,6 @@ from rendezvous.api.http.request import ANYONE, Caller, CustomResponse, Posted, 
 from rendezvous.api.http.storable import find_unstorable
 from rendezvous.api.metrics import METHODS, OTHER, Metrics
 from rendezvous.api.resources import ApiServer
-from rendezvous.api.routes import ROUTES
 from rendezvous.api.versions import check_agent, check_worker
 from rendezvous.errors import refusal_of
 from swarm.client.parts import UPLOAD_HEADER
@@ -53,12 +52,12 @@ SEND_TIMEOUT_S: Final = 60.0
 SEND_PIECE_BYTES: Final = 256 * 1024
 
 
-def build_app(server: ApiServer, routes: Iterable[Route] = ROUTES) -> web.Application:
+def build_app(server: ApiServer, routes: Iterable[Route] | None = None) -> web.Application:
     """Build the application. The caller may add more routes, such as the IPFS RPC."""
     app = web.Application(middlewares=[_error_middleware])
     app.on_response_prepare.append(partial(_record_metrics, server.metrics))
     app.on_response_prepare.append(partial(_add_roots_header, server))
-    for route in routes:
+    for route in server.routes if routes is None else routes:
         if route.is_page:
             add_page(app, route.path, _make_endpoint(route, server))
         else:

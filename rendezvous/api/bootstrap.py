@@ -18,7 +18,6 @@ import attrs
 
 from rendezvous.ledger.cluster.roles import RootInfo
 from swarm import __version__
-from swarm.apps.crawler.web.signature import RequestSigner, signer_for
 from swarm.model import Address, Refusal, RefusalCode
 from swarm.protocol.signing import peer_id_from_seed, sign_settings
 from swarm.protocol.versions import PROTOCOL_RELEASE
@@ -103,13 +102,6 @@ class RootIdentity:
     def key_id(self) -> str:
         """The ID of the swarm's key, as used in join links."""
         return peer_id_from_seed(self.seed)
-
-    @property
-    def signer(self) -> RequestSigner | None:
-        """The signer for the root's outgoing requests and the key directory, or None if signing is off."""
-        if self.signature_agent is None:
-            return None
-        return signer_for(self.seed, self.signature_agent, self.signature_agent_form)
 
     @property
     def topic(self) -> str:

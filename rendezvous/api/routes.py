@@ -1,4 +1,4 @@
-"""The route table: every endpoint with its roles and parameters.
+"""The route table: every endpoint of the core, with its roles and parameters.
 
 ``app.py`` builds the server from this table and ``spec/openapi.py`` the documentation. A test checks that they agree.
 """
@@ -6,12 +6,13 @@
 from __future__ import annotations
 
 import functools
+from collections.abc import Sequence
 from typing import Final
 
 from aiohttp import web
 
 from rendezvous.api import invites, pages, uploads
-from rendezvous.api.http.request import Call, Query, Route
+from rendezvous.api.http.request import OWNERS, WORKERS, Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.installer import routes as installer
 from rendezvous.api.operator import admin, policy, rules, status, workers
@@ -38,17 +39,11 @@ from rendezvous.api.spec.docs_page import docs_page
 from rendezvous.api.spec.openapi import openapi
 from rendezvous.api.worker import credit, diagnostics, earnings, enrol, leases, poll, statements, tunnel
 from rendezvous.api.worker.inputs import BLOCK_TYPE, input_block, input_permit
-from rendezvous.apps.crawler.api import cookies, fields, reports, robots, signing_keys
-from rendezvous.apps.crawler.api.key_directory import DIRECTORY_TYPE
-from rendezvous.apps.functions.api import calls
-from rendezvous.apps.functions.api.requester_output import output_block, take_live_output
-from rendezvous.apps.functions.api.worker_output import send_live_output, upload_output
+from rendezvous.application import RootApplication
 from swarm.ipfs.bundle import MAX_BUNDLE_BYTES
 from swarm.ipfs.car import CAR_TYPE
-from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Role, Status
 from swarm.protocol.schedules import RunView, ScheduleView
-from swarm.system.net.urls import MAX_URL_CHARACTERS
 from swarm.wire import (
     MAX_POLL_BYTES,
     MAX_SUBMISSION_BYTES,
@@ -58,9 +53,9 @@ from swarm.wire import (
     TaskView,
 )
 
-_WORKER: Final = frozenset({Role.WORKER})
+_WORKER: Final = WORKERS
 _OPERATOR: Final = frozenset({Role.OPERATOR})
-_OWNER: Final = frozenset({Role.REQUESTER, Role.OPERATOR})
+_OWNER: Final = OWNERS
 _ANY_KEY: Final = frozenset(Role)
 _PAGED: Final = (tasks.LIMIT, tasks.CURSOR)
 _NUMBERED: Final = (tasks.LIMIT, tasks.INTEGER_CURSOR)
@@ -71,28 +66,32 @@ MAX_CID_LIST_BYTES: Final = 128 * 1024
 
 async def openapi_json(server: ApiServer, call: Call) -> web.Response:
     """Get the OpenAPI document."""
-    return web.Response(body=_openapi_document(), content_type="application/json")
+    return web.Response(body=_openapi_document(server.routes), content_type="application/json")
 
 
-@functools.cache
-def _openapi_document() -> bytes:
+@functools.lru_cache(maxsize=1)
+def _openapi_document(routes: tuple[Route, ...]) -> bytes:
     """Build the document once, because that takes 50 ms and the endpoint is public."""
-    return openapi(ROUTES)
+    return openapi(routes)
 
 
 async def docs(server: ApiServer, call: Call) -> web.Response:
     """Show the API reference as HTML."""
-    text = docs_page(ROUTES, url=server.publisher.charter.root_urls[0])
+    text = docs_page(server.routes, url=server.publisher.charter.root_urls[0])
     return web.Response(text=text, content_type=_HTML, headers=pages.HEADERS)
 
 
-ROUTES: Final[tuple[Route, ...]] = (
+def list_routes(applications: Sequence[RootApplication]) -> tuple[Route, ...]:
+    """Return the core's routes, and then those of the applications."""
+    return (*_CORE_ROUTES, *(route for application in applications for route in application.list_routes()))
+
+
+_CORE_ROUTES: Final[tuple[Route, ...]] = (
     # Public
     Route("GET", "/settings", pages.settings, enveloped=True),
     Route("POST", "/v1/successor", pages.successor),
     Route("POST", "/v1/enrolments", enrol.enrol, status=201, has_hello=True),
     Route("POST", "/v1/link-checks", invites.check_link),
-    Route("GET", "/.well-known/http-message-signatures-directory", signing_keys.directory, media=DIRECTORY_TYPE),
     Route("GET", "/healthz", status.healthz, limited=False),
     Route("GET", "/readyz", status.readyz, limited=False),
     Route("GET", "/openapi.json", openapi_json, media="application/json"),
@@ -169,9 +168,6 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("DELETE", "/v1/jobs/{id}", deletion.delete_job, roles=_OWNER),
     Route("GET", "/v1/deletions/{id}", deletion.deletion, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/progress", tasks.progress, roles=_OWNER),
-    Route("GET", "/v1/jobs/{id}/calls", calls.call_summary, roles=_OWNER),
-    Route("POST", "/v1/jobs/{id}/live-output", take_live_output, roles=_OWNER),
-    Route("GET", "/v1/tasks/{id}/output/{cid}", output_block, roles=_OWNER, media=BLOCK_TYPE),
     Route("GET", "/v1/jobs/{id}/cost", tasks.cost, roles=_OWNER),
     Route(
         "GET",
@@ -181,21 +177,7 @@ ROUTES: Final[tuple[Route, ...]] = (
         item=ResultView,
         queries=_PAGED,
     ),
-    Route("GET", "/v1/jobs/{id}/report", reports.report, roles=_OWNER),
     Route("GET", "/v1/jobs/{id}/archive", archive.archive, roles=_OWNER, queries=(archive.CURSOR,)),
-    Route("GET", "/v1/jobs/{id}/fields", fields.fields, roles=_OWNER),
-    Route("POST", "/v1/jobs/{id}/fields", fields.end_warnings, roles=_OWNER),
-    Route("POST", "/v1/jobs/{id}/rules", tasks.change_rules, roles=_OWNER),
-    Route(
-        "GET",
-        "/v1/addresses",
-        tasks.address,
-        roles=_OWNER,
-        queries=(
-            Query(name="url", help="The URL to find.", required=True, max_characters=MAX_URL_CHARACTERS, format="uri"),
-            Query(name="job", help="Search only the crawl with this job ID."),
-        ),
-    ),
     Route("POST", "/v1/jobs/{id}/pause", pauses.pause_job, roles=_OWNER),
     Route("POST", "/v1/jobs/{id}/resume", pauses.resume_job, roles=_OWNER),
     Route("POST", "/v1/jobs/{id}/cancel", tasks.cancel_job, roles=_OWNER),
@@ -265,29 +247,13 @@ ROUTES: Final[tuple[Route, ...]] = (
     Route("POST", "/v1/statements", statements.submit_statement, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("POST", "/v1/tasks/{id}/claim", leases.claim, roles=_WORKER, body_optional=True),
     Route("POST", "/v1/tasks/{id}/complete", leases.complete, roles=_WORKER),
-    Route("POST", "/v1/tasks/{id}/session", cookies.login_session, roles=_WORKER),
-    Route("POST", "/v1/tasks/{id}/cookies", cookies.save_cookies, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/tasks/{id}/inputs/{cid}/permit", input_permit, roles=_WORKER),
     Route("GET", "/v1/tasks/{id}/inputs/{cid}/blocks/{block}", input_block, roles=_WORKER, media=BLOCK_TYPE),
-    Route("POST", "/v1/tasks/{id}/live-output", send_live_output, roles=_WORKER, max_body_bytes=LEAF_BYTES),
-    Route("POST", "/v1/tasks/{id}/output", upload_output, roles=_WORKER, raw=True, max_body_bytes=LEAF_BYTES),
     Route("POST", "/v1/tasks/{id}/fail", leases.fail, roles=_WORKER),
     Route("POST", "/v1/tasks/{id}/release", leases.release, roles=_WORKER),
-    Route(
-        "GET",
-        "/v1/robots",
-        robots.robots,
-        roles=_WORKER,
-        queries=(
-            Query(name="origin", help="The site's origin, such as https://example.com.", required=True, format="uri"),
-        ),
-    ),
-    Route("POST", "/v1/robots", robots.proxied_robots, roles=_WORKER),
-    Route("POST", "/v1/robots/batch", robots.robots_batch, roles=_WORKER, max_body_bytes=MAX_POLL_BYTES),
     Route("GET", "/v1/standing", diagnostics.standing, roles=_WORKER),
     Route("GET", "/v1/earnings", earnings.earnings, roles=_WORKER),
     Route("POST", "/v1/credit", credit.update_credit, roles=_WORKER),
-    Route("PUT", "/v1/signing-key", signing_keys.keep, roles=_WORKER),
     # Operators
     Route("POST", "/v1/invites", invites.create_invite, roles=_OPERATOR, status=201),
     Route("GET", "/v1/workers", workers.workers, roles=_OWNER, item=workers.WorkerView, queries=_PAGED),

@@ -73,6 +73,8 @@ def add_dashboard(app: web.Application, server: ApiServer) -> None:
     dashboard = Dashboard(server)
     server.ledger.subscribe(server.throughput.handle_events)
     for route in PAGES:
+        if route.application is not None and route.application not in server.apps.names:
+            continue
         if route.tab:
             add_page(app, route.path, partial(dashboard.handle, route))
         else:
@@ -173,6 +175,7 @@ class Dashboard:
             ],
             "path": request.path,
             "has_public_status": self._server.has_public_status,
+            "has_crawler": "crawler" in self._server.apps.names,
             "now": self._server.wall(),
             "root": root,
             "link": lambda *parts, **queries: root + page_url(*map(str, parts), **queries),

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from rendezvous.api.resources import ApiServer
-from rendezvous.apps.functions.api.calls import group_errors, list_worker_names
-from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.readers.hosts import MAX_COUNT
+from rendezvous.ledger.readers.hosts import MAX_COUNT, DeadLetters
 from swarm.content.capture import NO_ROUTE
 from swarm.model import Reason, Refusal, TaskId
 from swarm.system.text.counts import number_of
@@ -67,20 +65,30 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
 
 async def failed(server: ApiServer, request: PageRequest) -> Page:
     """Show the number of failed tasks per reason, and of failed calls per exception."""
+
+    def load(reader: LedgerReader) -> list[tuple[DeadLetters, Any]]:
+        return [(group, reader.dead_letters_by_site(group.reason, 3)) for group in reader.dead_letters()]
+
+    groups = await server.ledger.read(load)
+    context = {"groups": groups, "errors": (), "is_sample": False, "explanations": EXPLANATIONS}
+    if "functions" in server.apps.names:
+        context |= await _load_call_errors(server, [group for group, _ in groups])
+    return Page("failed.html", context)
+
+
+async def _load_call_errors(server: ApiServer, groups: Sequence[DeadLetters]) -> dict[str, Any]:
+    from rendezvous.apps.functions.api.calls import group_errors, list_worker_names
+    from rendezvous.apps.functions.ledger.calls import CallReader
+
     names = list_worker_names(server)
+    is_cut = len(groups) > MAX_CALL_REASONS or any(group.tasks >= MAX_COUNT for group in groups)
 
     def load(reader: LedgerReader) -> dict[str, Any]:
-        groups = reader.dead_letters()
         calls = [call for group in groups[:MAX_CALL_REASONS] for call in CallReader(reader).failed_calls(group.reason)]
         errors = group_errors(reader, calls, names)
-        is_cut = len(groups) > MAX_CALL_REASONS or any(group.tasks >= MAX_COUNT for group in groups)
-        return {
-            "groups": [(group, reader.dead_letters_by_site(group.reason, 3)) for group in groups],
-            "errors": errors,
-            "is_sample": is_cut or sum(error.failed_calls for error in errors) < len(calls),
-        }
+        return {"errors": errors, "is_sample": is_cut or sum(error.failed_calls for error in errors) < len(calls)}
 
-    return Page("failed.html", {**await server.ledger.read(load), "explanations": EXPLANATIONS})
+    return await server.ledger.read(load)
 
 
 async def failed_for(server: ApiServer, request: PageRequest) -> Page:

@@ -11,21 +11,13 @@ from rendezvous.api.preparations import describe_preparations
 from rendezvous.api.requester.tasks import WhyView, explain_task
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import find_job_stalls, read_funding_stall
-from rendezvous.apps.crawler.ledger.field_stats import FieldReader
-from rendezvous.apps.functions.api.calls import list_worker_names, summarize_calls
-from rendezvous.apps.functions.ledger.calls import CallReader
 from rendezvous.dashboard.charts import build_job_chart
 from rendezvous.dashboard.failures import EXPLANATIONS
 from rendezvous.dashboard.page import Page, PageRequest
 from rendezvous.dashboard.progress import forecasts
-from rendezvous.dashboard.submissions import read_submission
-from rendezvous.dashboard.task_stream import build_task_stream
 from rendezvous.ledger.policy.pauses import Scope, pauses_of
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.jobs import slowest_s
-from swarm.apps.crawler.jobs.crawls import format_command
-from swarm.apps.crawler.links.skips import explain
-from swarm.apps.crawler.reports.builder import MAX_JUDGED_TASKS
 from swarm.client.jobs.remedies import format_remedy
 from swarm.content.task_names import is_call_task
 from swarm.model import Refusal, RefusalCode
@@ -83,20 +75,17 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
         samples = reader.samples(view, now=now)
         sites = [] if view.done else reader.sites_of(job_id)
         first = reader.tasks(None, job_id, limit=1).items
-        submission = read_submission(reader, job_id)
         is_held = read_funding_stall(server, reader, view) is not None
         pause = None if view.done else pauses_of(reader.pauses()).jobs.get(job_id)
         return {
-            "command": submission and format_command(submission),
             "job": view,
-            "has_calls": any(map(is_call_task, first)),
+            "has_calls": "functions" in server.apps.names and any(map(is_call_task, first)),
             "forecast": Forecast(samples, slowest_s=slowest_s(sites), is_held=is_held),
             "chart": build_job_chart(reader, view, samples),
             "sites": sites[:MAX_SITES],
             "failures": reader.failures(job_id) if view.counts.get("failed") else [],
             "pause": pause,
             "spec": first[0].spec if first else {},
-            "fields": FieldReader(reader).fields(job_id) if first and first[0].spec.get("extract") else None,
         }
 
     context = await server.ledger.read(load)
@@ -105,26 +94,51 @@ async def job(server: ApiServer, request: PageRequest) -> Page | Refusal:
     next_tasks = [] if context["pause"] else [site.task for site in context["sites"][:MAX_EXPLAINED_SITES]]
     diagnoses = await asyncio.gather(*map(partial(explain_task, server, owner=None), next_tasks))
     view: JobView = context["job"]
+    crawl: dict[str, Any] = {"command": None, "report": None, "fields": None}
+    if "crawler" in server.apps.names:
+        crawl = await _load_crawl(server, view, has_fields=bool(context["spec"].get("extract")))
     return Page(
         "job.html",
         {
             **context,
             **(await _load_calls(server, view) if context["has_calls"] else {"summary": None, "stream": None}),
+            **crawl,
             "wait_reasons": {
                 diagnosis.task: _describe_wait(diagnosis) for diagnosis in diagnoses if isinstance(diagnosis, WhyView)
             },
             "cost": (await server.money.read_costs([job_id], wait=False)).get(job_id),
             "preparations": () if view.done else describe_preparations(server, job_id, limit=MAX_PREPARING_WORKERS),
             "stalls": await find_job_stalls(server, view),
-            "report": await server.reports.get(view, wait_s=REPORT_WAIT_S) if view.total <= MAX_JUDGED_TASKS else None,
             "format_remedy": format_remedy,
             "explanations": EXPLANATIONS,
-            "explain_skip": explain,
         },
     )
 
 
+async def _load_crawl(server: ApiServer, job: JobView, *, has_fields: bool) -> dict[str, Any]:
+    from rendezvous.apps.crawler.ledger.field_stats import FieldReader
+    from rendezvous.apps.crawler.services import CrawlerServices
+    from rendezvous.dashboard.submissions import read_submission
+    from swarm.apps.crawler.jobs.crawls import format_command
+    from swarm.apps.crawler.links.skips import explain
+    from swarm.apps.crawler.reports.builder import MAX_JUDGED_TASKS
+
+    submission = await server.ledger.read(lambda reader: read_submission(reader, job.id))
+    report = None
+    if job.total <= MAX_JUDGED_TASKS:
+        report = await server.apps.get(CrawlerServices).reports.get(job, wait_s=REPORT_WAIT_S)
+    fields = None
+    if has_fields:
+        fields = await server.ledger.read(lambda reader: FieldReader(reader).fields(job.id))
+    command = submission and format_command(submission)
+    return {"command": command, "report": report, "fields": fields, "explain_skip": explain}
+
+
 async def _load_calls(server: ApiServer, job: JobView) -> dict[str, Any]:
+    from rendezvous.apps.functions.api.calls import list_worker_names, summarize_calls
+    from rendezvous.apps.functions.ledger.calls import CallReader
+    from rendezvous.dashboard.task_stream import build_task_stream
+
     now = server.wall()
     names = list_worker_names(server)
     cores = {id_of(one.ref): one.facts.resources.cores for one in server.fleet.all() if one.facts.resources}

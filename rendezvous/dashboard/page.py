@@ -100,6 +100,7 @@ class PageRoute:
         live: Whether the page refreshes itself. If so, the handler must return a ``Page`` or a ``Refusal``.
         tab: The label in the navigation bar, if the page is listed there.
         is_paid: Whether the tab appears only in swarms that pay or have paid.
+        application: The name of the application without which the page does not exist.
     """
 
     path: str
@@ -108,3 +109,4 @@ class PageRoute:
     live: bool = False
     tab: str | None = None
     is_paid: bool = False
+    application: str | None = None

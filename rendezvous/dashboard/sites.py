@@ -15,6 +15,7 @@ from rendezvous.ledger.policy.rate_limit import Bucket, check_host, effective_ra
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import HostStatus
 from swarm.model import Refusal, RefusalCode
+from swarm.wire import RobotsAnswer
 
 MAX_ACTIVE_SITES: Final = 50
 PAGE_SIZE: Final = 100
@@ -100,11 +101,16 @@ async def site(server: ApiServer, request: PageRequest) -> Page | Refusal:
     context = await server.ledger.read(load)
     if context is None:
         return Refusal(RefusalCode.NOT_FOUND, f"no tasks have been submitted for {host}")
-    robots = [
-        (origin, cached)
-        for scheme in ("https", "http")
-        if (cached := server.robots.get_cached(origin := f"{scheme}://{host}"))
-    ]
+    robots = _list_cached_robots(server, host) if "crawler" in server.apps.names else []
     return Page(
         "site.html", {**context, "rate_limit": format_rate_limit(context["site"].bucket, now=now), "robots": robots}
     )
+
+
+def _list_cached_robots(server: ApiServer, host: str) -> list[tuple[str, RobotsAnswer]]:
+    from rendezvous.apps.crawler.services import CrawlerServices
+
+    cache = server.apps.get(CrawlerServices).sites.robots
+    return [
+        (origin, cached) for origin in (f"https://{host}", f"http://{host}") if (cached := cache.get_cached(origin))
+    ]

@@ -13,9 +13,10 @@ import attrs
 import msgspec
 
 from rendezvous.api.requester.submit import submit
-from rendezvous.api.requester.tasks import change_rules as change
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.crawler.api.crawls import change_rules as change
 from rendezvous.apps.crawler.preview import Preview
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.dashboard.schedules import schedule_crawl
 from rendezvous.dashboard.submissions import read_submission
@@ -243,7 +244,8 @@ async def _learn_fields(server: ApiServer, crawl_form: CrawlForm) -> tuple[Crawl
 async def _make_preview(
     server: ApiServer, url: str, spec: Mapping[str, Any], examples: Mapping[str, str] | None = None
 ) -> Preview:
-    preview = await _check_host_available(server, host_of(url)) or await server.previews.make(
+    previews = server.apps.get(CrawlerServices).previews
+    preview = await _check_host_available(server, host_of(url)) or await previews.make(
         url, fields=spec.get("extract", {}), each=spec.get("each"), examples=examples, require=spec.get("require", ())
     )
     if isinstance(preview, Refusal):

@@ -19,8 +19,6 @@ import attrs
 from rendezvous.api.stored_results import read_batches, read_results
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.store.port import RootStore
-from swarm.apps.crawler.outputs.formats import FORMATS
-from swarm.apps.crawler.outputs.rows import rows_of
 from swarm.client.results import Result
 from swarm.content.steps import JOIN_KEY
 from swarm.errors import ClosedError, SwarmError
@@ -84,6 +82,8 @@ async def _flatten(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result
 
 
 def _extracted_rows(result: Result) -> list[Row]:
+    from swarm.apps.crawler.outputs.rows import rows_of
+
     return [] if result.problem is not None else [row for row in rows_of(result) if "_reason" not in row]
 
 
@@ -120,6 +120,8 @@ async def write_rows(
         shape: A format name from ``swarm.apps.crawler.outputs.formats``.
         send: Sends one chunk, and returns when it can accept the next.
     """
+    from swarm.apps.crawler.outputs.formats import FORMATS
+
     portal, results, output_format = _LoopPortal(), _result_batches(ledger, store, job, at=None), FORMATS[shape]
 
     def rows() -> Iterator[Row]:

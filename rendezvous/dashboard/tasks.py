@@ -41,7 +41,7 @@ async def task(server: ApiServer, request: PageRequest) -> Page | Refusal:
     view = await server.money.add_steps(view)
     diagnosis = None if Status(view.status) in TERMINAL else await explain_task(server, task_id, None)
     rows, renderings = [], []
-    if view.status == Status.COMPLETED and view.result is not None:
+    if view.status == Status.COMPLETED and view.result is not None and "crawler" in server.apps.names:
         page = await read_rows(server.ledger, server.store, view.job, at=RowCursor(task_id), limit=MAX_ROWS)
         rows = [row for row in page.rows if row["_task"] == task_id]
         if view.spec.get("render"):

@@ -22,6 +22,7 @@ import msgspec
 import structlog
 
 from rendezvous.alerts.watch import AlertMonitor
+from rendezvous.api.families.steps import Families
 from rendezvous.api.metrics import Metrics
 from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, prepare
 from rendezvous.ledger.ledger import Ledger
@@ -71,6 +72,7 @@ class Intake:
         queue: The source of messages.
         ledger: The destination of tasks.
         metrics: Counts messages by outcome.
+        families: Validates the tasks.
         network_id: The swarm's network ID, used to derive a job ID that is stable across restarts.
         paid: Whether the swarm can pay rewards.
         watch: Notified of dead letters and outages.
@@ -82,6 +84,7 @@ class Intake:
         queue: RedisQueue,
         ledger: Ledger,
         metrics: Metrics,
+        families: Families,
         *,
         network_id: str,
         paid: bool,
@@ -90,6 +93,7 @@ class Intake:
         self._queue: Final = queue
         self._ledger: Final = ledger
         self._metrics: Final = metrics
+        self._families: Final = families
         self._paid: Final = paid
         self._watch: Final = watch
         self._owner, self._name = _owner_and_name(url)
@@ -218,7 +222,7 @@ class Intake:
             message = parse_message(delivery.message, kind=self._queue.kind)
         except MalformedInput as exc:
             return f"{MALFORMED}: {exc}"
-        task: PreparedTask | Refusal = prepare(message.task, job=self.job)
+        task: PreparedTask | Refusal = prepare(message.task, self._families, job=self.job)
         if not isinstance(task, Refusal):
             task = check_reward(task, paid=self._paid) or task
         if isinstance(task, Refusal):
@@ -243,6 +247,7 @@ async def open_intakes(
     locations: Sequence[str],
     ledger: Ledger,
     metrics: Metrics,
+    families: Families,
     *,
     network_id: str,
     paid: bool,
@@ -261,7 +266,7 @@ async def open_intakes(
         for url in _check_unique_names([read_redis_url(location, known=INTAKE_OPTIONS) for location in locations]):
             url.options.setdefault("deliveries", str(MAX_DELIVERIES))
             queue = stack.enter_context(await asyncio.to_thread(open_redis_queue, url))
-            intakes.append(Intake(url, queue, ledger, metrics, network_id=network_id, paid=paid, watch=watch))
+            intakes.append(Intake(url, queue, ledger, metrics, families, network_id=network_id, paid=paid, watch=watch))
         yield intakes
 
 

@@ -9,16 +9,12 @@ import signal
 import socket
 import tempfile
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Final
 
-import attrs
 import msgspec
 
 from rendezvous.api.operator.workers import sync_trusted_workers
 from rendezvous.api.resources import ApiServer
-from rendezvous.apps.crawler.robots import MAX_WAIT_S
-from rendezvous.apps.crawler.robots.store import RobotsStore
 from rendezvous.ledger.models.admin_ops import Pause, RevokeLeases
 from rendezvous.ledger.policy.pauses import Scope, pauses_of
 from rendezvous.ledger.policy.programs import LocalProgram
@@ -28,9 +24,8 @@ from rendezvous.store.private_blocks import TransientBlocks
 from rendezvous.wiring import OPERATOR
 from swarm.errors import SwarmError
 from swarm.model import JobId, TaskId
-from swarm.protocol.agent import trusted_cas, user_agent
+from swarm.protocol.agent import user_agent
 from swarm.protocol.membership import JobRequest, JoinResponse, Program
-from swarm.system.process.lazy import lazy_instance
 
 #: After this time, a root that nobody uses is killed instead of stopping gracefully.
 STOP_TIMEOUT_S: Final = 15
@@ -91,7 +86,8 @@ class ProgramServer:
                 return None, JoinResponse(conflict="--share needs the local swarm to itself")
             if program.proxies != starter.proxies:  # the root fetches robots.txt and logs in with its own environment
                 return None, JoinResponse(conflict="its proxy variables differ from this program's")
-            self._server.by_worker.update(dict.fromkeys(program.workers, self._build_server(program)))
+            for services in self._server.apps:
+                services.add_program(program)
             self._server.waker.wakes_all = True
         agent = user_agent(program.contact, role="root")
         member = LocalProgram(workers=program.workers, rate_per_s=program.rate_per_s, agent=agent)
@@ -124,22 +120,6 @@ class ProgramServer:
     async def _close_inputs(self, jobs: Iterable[JobId]) -> None:
         for job in jobs:
             await asyncio.to_thread(self._server.inputs.transient.pop(job).close)
-
-    def _build_server(self, program: Program) -> ApiServer:
-        """Return an API server that contacts sites with a program's settings."""
-        ledger = self._server.ledger
-        robots = lazy_instance(
-            "rendezvous.apps.crawler.robots.cache:RobotsCache",
-            agent=user_agent(program.contact, role="root"),
-            tls=trusted_cas(Path(program.site_ca_file) if program.site_ca_file else None),
-            allow_private=program.allow_private,
-            allow_unresolved=program.allow_unresolved,
-            answer_within_s=MAX_WAIT_S,
-            store=RobotsStore(ledger),
-            signer=self._server.publisher.charter.signer,
-        )
-        logins = lazy_instance("rendezvous.apps.crawler.logins:Logins", ledger, robots)
-        return attrs.evolve(self._server, robots=robots, logins=logins)
 
     async def _remove(self, member: LocalProgram) -> None:
         async with self._lock:

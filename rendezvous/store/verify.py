@@ -9,13 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Mapping, Sequence
 
-from rendezvous.apps.functions.call_results import find_record, find_rules, verify_records
 from rendezvous.errors import refusal_of
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, LeaseRef, SignedCompletion
 from rendezvous.store.port import Content, RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
+from rendezvous.store.records import find_record, find_rules, verify_records
 from swarm.content.login import is_moved
 from swarm.content.manifest import Look, Manifest, decode_manifest
 from swarm.errors import ContentMismatch, MalformedInput, SwarmError

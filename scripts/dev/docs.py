@@ -28,7 +28,8 @@ import click
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.request import ANYONE
 from rendezvous.api.metrics import METRICS
-from rendezvous.api.routes import ROUTES
+from rendezvous.api.routes import list_routes
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX as ROOT_VARIABLES
 from rendezvous.settings import RootSettings
@@ -153,7 +154,7 @@ def http() -> Iterator[str]:
     yield '\nResponses are `{"data": …}` or `{"error": {"code", "message", "retry_after_s"?, "details"?}}`; the codes'
     yield "are in [errors.md](errors.md). A running root documents every field at `/docs` and `/openapi.json`."
     yield "\n| Endpoint | Role | Description |\n|---|---|---|"
-    for route in ROUTES:
+    for route in list_routes(APPLICATIONS):
         who = "" if route.roles == ANYONE else ", ".join(sorted(route.roles))
         yield f"| `{route.method} {route.path}` | {who} | {route.summary} |"
 

@@ -66,10 +66,18 @@ def test_worker_starts_no_parser(directory):
     assert [command for command in commands if "parser_process" in command] == []
 
 
-def test_no_process_loads_a_crawler_module(directory):
-    assert "rendezvous.root" in read_log(directory, "swarm-root", "module")
-    assert "swarm.worker.run" in read_log(directory, "swarm-worker", "module")
-    assert [line for line in (directory / "log").read_text().splitlines() if ".crawler." in line] == []
+def test_root_loads_none_of_the_crawlers_slow_services(directory):
+    modules = read_log(directory, "swarm-root", "module")
+    assert "rendezvous.apps.crawler.services" in modules
+    services = ("family", "page_parser", "quality", "robots.cache", "spot_checks")
+    slow = (*(f"rendezvous.apps.crawler.{name}" for name in services), "swarm.apps.crawler.extract")
+    assert [name for name in modules if name.startswith(slow)] == []
+
+
+def test_worker_loads_no_crawler_module(directory):
+    modules = read_log(directory, "swarm-worker", "module")
+    assert "swarm.worker.run" in modules
+    assert [name for name in modules if ".crawler." in name] == []
 
 
 def test_root_and_worker_share_their_imports(directory):

@@ -18,6 +18,7 @@ from hypothesis import settings
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
+from rendezvous.apps.crawler.services import CrawlerServices
 from swarm.model import Role
 from swarm.wire import RobotsAnswer
 
@@ -55,7 +56,7 @@ def live_api(tmp_path: Path) -> Iterator[LiveApi]:
         loop = asyncio.get_running_loop()
         stops.append(lambda: loop.call_soon_threadsafe(stop.set))
         async with running_api(tmp_path) as api:
-            object.__setattr__(api.server, "robots", NoRules())
+            api.server.apps.get(CrawlerServices).sites.robots = NoRules()
             unlimited = Limits(key_rate_per_s=1e6, key_burst=1e6, address_rate_per_s=1e6, address_burst=1e6)
             object.__setattr__(api.server, "limiter", RateLimiter(unlimited, clock=api.server.clock))
             alice, carol = await api.worker("alice"), await api.requester("carol")

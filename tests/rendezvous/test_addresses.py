@@ -15,6 +15,7 @@ import pytest
 from harness.network.internet import UPLINK, Host, new_internet
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.sockets import add_public_address, claim_bind, list_peer_addresses
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.cli import run
 from rendezvous.directory import find_directory
 from rendezvous.root import Ready, serve
@@ -45,7 +46,7 @@ async def running(settings: RootSettings) -> AsyncIterator[Ready]:
     ready: asyncio.Future[Ready] = asyncio.Future()
     stop = asyncio.Event()
     async with asyncio.timeout(TEST_TIMEOUT_S), asyncio.TaskGroup() as group:
-        group.create_task(serve(settings, ready=ready.set_result, stop=stop))
+        group.create_task(serve(settings, APPLICATIONS, ready=ready.set_result, stop=stop))
         yield await ready
         stop.set()
 

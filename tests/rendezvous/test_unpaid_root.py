@@ -13,6 +13,7 @@ from aiohttp.test_utils import TestServer
 from structlog.testing import capture_logs
 
 from harness.ledger import ALICE, CID, NOOP, new_task
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.ledger.models.ops import Cancel, DoneItem, FailedItem, ProcessPoll, Submit
 from rendezvous.root import open_root
 from rendezvous.settings import RootSettings
@@ -21,7 +22,7 @@ from rendezvous.settings import RootSettings
 async def exercise_root(data: Path) -> None:
     """Complete, fail, cancel and inspect tasks on an unpaid root."""
     settings = RootSettings(data=data, p2p=False, host_rate=0)
-    async with open_root(settings, stop=asyncio.Event()) as root:
+    async with open_root(settings, APPLICATIONS, stop=asyncio.Event()) as root:
         ledger = root.server.ledger
         tasks = tuple(new_task(max_attempts=1) for _ in range(3))
         await ledger.call(Submit(owner="owner", job="job", job_named=False, name=None, tasks=tasks))
@@ -64,6 +65,6 @@ async def test_a_root_that_has_a_contract_warns_if_payments_are_off(tmp_path: Pa
     settings = RootSettings(data=tmp_path / "data", p2p=False)
     for has_contract in (False, True):
         with capture_logs() as logs:
-            async with open_root(settings, stop=asyncio.Event()) as root:
+            async with open_root(settings, APPLICATIONS, stop=asyncio.Event()) as root:
                 root.directory.contract_file.touch(0o600)
         assert any(entry["event"] == "payments_off" for entry in logs) == has_contract

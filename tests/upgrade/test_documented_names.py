@@ -7,8 +7,8 @@ from pkgutil import resolve_name
 import click
 import pytest
 
+from harness.api import ROUTES
 from harness.scene import PROJECT
-from rendezvous.api.routes import ROUTES
 from rendezvous.cli import cli as root_cli
 from rendezvous.commands.base import ENV_PREFIX
 from rendezvous.settings import RootSettings

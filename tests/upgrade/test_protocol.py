@@ -8,7 +8,7 @@ import pkgutil
 import msgspec
 import pytest
 
-from rendezvous.api.routes import ROUTES
+from harness.api import ROUTES
 from swarm import __version__
 from swarm.content import dropin_format
 from swarm.protocol.versions import PROTOCOL_RELEASE, is_later

@@ -24,11 +24,9 @@ import attrs
 import msgspec
 
 from rendezvous.api.dispatch.marks import Marks
-from rendezvous.api.families.base import Baselines, Services
-from rendezvous.api.families.steps import add_follow_ups, prepare_grants
+from rendezvous.api.families.steps import Families
 from rendezvous.api.http.envelope import copy_as, error_body, outcome_of
 from rendezvous.api.metrics import Metrics
-from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
@@ -45,7 +43,6 @@ from rendezvous.ledger.models.ops import (
 )
 from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.policy.load import can_report_late, compute_retry_after_s, is_from_backlog
-from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
 from rendezvous.store.received import NOTHING_RECEIVED, Received
 from rendezvous.store.verify import verify_all
@@ -85,12 +82,10 @@ class PollHandler:
     """The handler for worker polls.
 
     Args:
-        rules_of: returns the cached robots.txt rules for a URL, if any.
         on_free_slots: called when a worker still has free slots after a poll, or has ended a task.
         pushes: whether tasks are pushed. If so, polls over a session claim no tasks.
         roots: returns the peer IDs whose gossip workers should trust.
         network_id: the swarm's unique ID.
-        checks: spot-checks results before they are accepted.
         vouchers: signs vouchers, or None in an unpaid swarm.
         grants_from: until this ``time.monotonic`` value, workers get only tasks that they request by ID.
         marks: signs and checks marks, or None to exchange none.
@@ -100,17 +95,14 @@ class PollHandler:
     _store: RootStore
     _fleet: Fleet
     _metrics: Metrics
-    _get_robots_rules: Callable[[str], str | None] = attrs.field(alias="rules_of")
+    _families: Families
     _on_free_slots: Callable[[], None]
     _pushes: bool = False
     _roots: Callable[[], tuple[str, ...]]
     _network_id: str
-    _checks: SpotChecks
     _vouchers: Vouchers | None = None
     _grants_from: float = 0.0
-    _baselines: Baselines | None = None
     _marks: Marks | None = None
-    _inputs: InputStore | None = None
     _states: dict[WorkerRef, _PollState] = attrs.field(factory=dict, init=False)
     _verifications: StoreWork[tuple[WorkerRef, Done], Done, DoneItem | Refusal] = attrs.field(
         factory=StoreWork, init=False
@@ -297,7 +289,7 @@ class PollHandler:
         if not result.outdated:  # the ledger does not tell a previous boot about pauses
             self._fleet.paused = result.paused
         result = await self._prepare_grants(worker, result)
-        self._checks.prepare(result.granted, worker=worker.ref)
+        self._families.expect_results(result.granted, worker.ref)
         self._update_worker(worker, poll, result)
         vouchers: tuple[SignedVoucher, ...] = ()
         if self._vouchers is not None:
@@ -320,13 +312,9 @@ class PollHandler:
         pending = self._fleet.offers.get(poll.offers[0])
         return 0 if pending is not None and pending.worker is worker else poll.want
 
-    @property
-    def _services(self) -> Services:
-        return Services(self._ledger, self._store, self._baselines, self._inputs)
-
     async def _check_results(self, worker: Worker, poll: PollRequest, received: Received) -> list[DoneItem | Refusal]:
         async def check(reported: Sequence[Done]) -> list[DoneItem | Refusal]:
-            checked = await verify_all(
+            verified = await verify_all(
                 reported,
                 worker=worker.ref,
                 payout=worker.payout,
@@ -336,8 +324,8 @@ class PollHandler:
                 received=received,
             )
             with self._fleet.load_meter.suspend_request():  # spot checks wait for the parser, not for the ledger
-                checked = await self._checks.check(checked, worker=worker.ref, boot=poll.boot)
-            return await add_follow_ups(checked, worker.ref, self._services, received)
+                checked = await self._families.check_results(verified, worker=worker.ref, boot=poll.boot)
+            return await self._families.add_follow_ups(checked, worker.ref, received)
 
         if self._store.is_local:
             return await check(poll.done)
@@ -351,7 +339,7 @@ class PollHandler:
         in the meantime. The task's next grant collects what was prepared.
         """
         facts = worker.facts
-        prepare = partial(prepare_grants, facts=facts, services=self._services)
+        prepare = partial(self._families.prepare_grants, facts=facts)
         if self._store.is_local:
             return msgspec.structs.replace(result, granted=await prepare(result.granted))
         keys = [(grant.task.id, facts.versions.get(grant.task.kind), facts.labels) for grant in result.granted]
@@ -426,7 +414,9 @@ class PollHandler:
         return PollResponse(
             n=poll.n,
             outcomes=tuple(_build_outcome(key, ended.get(key)) for key in dict.fromkeys(reported)),
-            grants=tuple(grant_of(granted, self._get_robots_rules(granted.task.url)) for granted in result.granted),
+            grants=tuple(
+                grant_of(granted, self._families.get_robots_rules(granted.task.url)) for granted in result.granted
+            ),
             renewed=tuple(
                 Renewed(task=lease.task, fence=lease.fence, lease_s=lease.lease_s) for lease in result.renewed
             ),

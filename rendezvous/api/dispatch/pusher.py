@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import random
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
@@ -9,13 +11,16 @@ import attrs
 from msgspec.structs import replace
 
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.api.families.base import Services
-from rendezvous.api.families.steps import prepare_grants
+from rendezvous.api.families.steps import Families
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Assign, Assignable, Assigned
+from rendezvous.ledger.models.ops import Assign, Assignable, Assigned, Submit, SubmitResult
+from rendezvous.ledger.policy.families import choose_rules
+from swarm.errors import SwarmError
+from swarm.model import Refusal
 from swarm.protocol.poll import GrantPush
 
 
@@ -26,20 +31,39 @@ class Recipient(NamedTuple):
     push: GrantPush
 
 
-@attrs.frozen
+@attrs.frozen(kw_only=True)
 class Pusher:
     """The sender of assigned tasks.
 
     Args:
-        rules_of: Returns the cached robots.txt rules for a URL, if any.
+        rng: Chooses among the idle workers.
         clock: The fleet's monotonic clock.
+        pushes_to_all: Whether a worker gets tasks even if its last poll asked for none, as in ``--mode assign``.
     """
 
-    _services: Services
+    _ledger: Ledger
     _fleet: Fleet
     _metrics: Metrics
-    _get_robots_rules: Callable[[str], str | None] = attrs.field(alias="rules_of")
+    _families: Families
+    _rng: random.Random
     _clock: Callable[[], float]
+    _pushes_to_all: bool
+
+    async def submit(self, op: Submit) -> SubmitResult | Refusal:
+        """Store a submission. If its family allows it, grant tasks to idle workers in the same commit."""
+        first = op.tasks[0]
+        if not choose_rules(first.kind, first.urls).is_pushed:
+            return await self._ledger.call(op)
+        idle = list(self._fleet.idle(first.kind, first.requires, owner=op.owner))
+        if not self._pushes_to_all:
+            idle = [worker for worker in idle if worker.wants_work and worker.takes_unoffered]
+        if not idle:
+            return await self._ledger.call(op)
+        assign, recipients = self.prepare(self._rng.sample(idle, min(len(idle), len(op.tasks))))
+        submitted, assigned = self._ledger.call_together(op, assign)
+        with contextlib.suppress(SwarmError):  # the workers get the tasks with their next polls
+            await self.push(await assigned, recipients)
+        return await submitted
 
     def prepare(self, workers: Sequence[Worker]) -> tuple[Assign, dict[WorkerRef, Recipient]]:
         """Return the operation that assigns tasks to some workers, and the recipients to pass to ``push``."""
@@ -61,11 +85,11 @@ class Pusher:
         for assignment in assigned:
             worker, push = recipients[assignment.worker]
             worker.idle_at = None  # if the push is lost, the next poll must reach the ledger
-            granted = await prepare_grants(assignment.granted, worker.facts, self._services)
+            granted = await self._families.prepare_grants(assignment.granted, worker.facts)
             self._fleet.set_free(worker, worker.free - len(granted))
             worker.pushed_at = self._clock()
             for grant in granted:
                 self._metrics.count("swarm_grants_total", via=grant.via.value)
             if worker.session is not None:
-                grants = tuple(grant_of(grant, self._get_robots_rules(grant.task.url)) for grant in granted)
+                grants = tuple(grant_of(grant, self._families.get_robots_rules(grant.task.url)) for grant in granted)
                 worker.session.grant(replace(push, grants=grants))

@@ -1,8 +1,8 @@
 """Wake-ups for idle workers, whatever made a task available.
 
 Normally workers claim tasks. ``offers`` chooses whom to tell, and ``Waker`` runs its rounds and sends direct notices.
-With ``--mode assign``, ``Assigner`` pushes tasks. In both modes, an idle worker is granted a function call in the
-commit that accepts it.
+With ``--mode assign``, ``Assigner`` pushes tasks. In both modes, ``Pusher`` grants a function call to an idle worker in
+the commit that accepts it.
 
 A lost wake-up or push only causes a delay: a grant missing from the worker's next poll is sent again.
 """
@@ -13,24 +13,20 @@ import asyncio
 import contextlib
 import math
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import ClassVar, Final
 
 import structlog
 
 from rendezvous.api.dispatch.offers import Offers
 from rendezvous.api.dispatch.pusher import Pusher
-from rendezvous.api.families.base import Baselines, Services
 from rendezvous.api.metrics import Metrics
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import LedgerEvent, Submit, SubmitResult
-from rendezvous.ledger.policy.families import choose_rules
-from rendezvous.store.inputs import InputStore
-from rendezvous.store.port import RootStore
+from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.errors import SwarmError
-from swarm.model import Refusal, Status, TaskId
+from swarm.model import Status, TaskId
 from swarm.wire import DEFAULT_TIER
 from swarm.wire.tasks import NO_HOST
 
@@ -57,16 +53,12 @@ class Waker:
         ledger: reports when host queues reopen.
         fleet: tracks idle workers.
         rng: chooses the workers to wake.
-        pusher: sends the tasks that are granted on submission, or None to grant none.
     """
 
     #: True if tasks are pushed to workers instead of claimed by them.
     pushes: ClassVar[bool] = False
 
-    def __init__(
-        self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random, pusher: Pusher | None = None
-    ) -> None:
-        self._pusher = pusher
+    def __init__(self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random) -> None:
         self._ledger = ledger
         self._fleet = fleet
         self._metrics = metrics
@@ -77,25 +69,6 @@ class Waker:
         self.offers: Final = Offers(ledger, fleet, rng=rng, notify=self._wake)
         #: The ledger time at which the next closed host queue opens, as last read.
         self._opens_at = math.inf
-
-    async def submit(self, op: Submit) -> SubmitResult | Refusal:
-        """Store a submission. If its family allows it, grant tasks to idle workers in the same commit."""
-        first = op.tasks[0]
-        if self._pusher is None or not choose_rules(first.kind, first.urls).is_pushed:
-            return await self._ledger.call(op)
-        eligible = self._fleet.idle(first.kind, first.requires, owner=op.owner)
-        idle = [worker for worker in eligible if self._takes_pushes(worker)]
-        if not idle:
-            return await self._ledger.call(op)
-        assign, recipients = self._pusher.prepare(self._rng.sample(idle, min(len(idle), len(op.tasks))))
-        submitted, assigned = self._ledger.call_together(op, assign)
-        with contextlib.suppress(SwarmError):  # the workers get the tasks with their next polls
-            await self._pusher.push(await assigned, recipients)
-        return await submitted
-
-    def _takes_pushes(self, worker: Worker) -> bool:
-        """Return whether a worker's last poll is still waiting for any task."""
-        return worker.wants_work and worker.takes_unoffered
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
         """Wake workers for tasks that became ready."""
@@ -189,34 +162,13 @@ class Assigner(Waker):
     """The service that pushes ready tasks to the least loaded workers, in one ledger operation per round.
 
     Only the ledger knows each worker's load. Workers without a session still claim tasks by polling.
-
-    Args:
-        store: holds the results of previous crawls.
-        rules_of: returns the cached robots.txt rules for a URL, if any.
-        clock: the fleet's monotonic clock.
     """
 
     pushes = True
 
-    def __init__(
-        self,
-        ledger: Ledger,
-        fleet: Fleet,
-        metrics: Metrics,
-        *,
-        rng: random.Random,
-        store: RootStore,
-        rules_of: Callable[[str], str | None],
-        clock: Callable[[], float],
-        baselines: Baselines | None = None,
-        inputs: InputStore | None = None,
-    ) -> None:
-        self._assigner: Final = Pusher(Services(ledger, store, baselines, inputs), fleet, metrics, rules_of, clock)
-        super().__init__(ledger, fleet, metrics, rng=rng, pusher=self._assigner)
-
-    def _takes_pushes(self, worker: Worker) -> bool:
-        del worker
-        return True
+    def __init__(self, ledger: Ledger, fleet: Fleet, metrics: Metrics, *, rng: random.Random, pusher: Pusher) -> None:
+        super().__init__(ledger, fleet, metrics, rng=rng)
+        self._pusher: Final = pusher
 
     def ready(self, events: Sequence[LedgerEvent]) -> None:
         """Schedule an assignment round."""
@@ -232,8 +184,8 @@ class Assigner(Waker):
         idle = sorted(self._fleet.idle(), key=lambda worker: worker.pushed_at)
         if not idle:
             return None
-        assign, recipients = self._assigner.prepare(idle)
-        await self._assigner.push(await self._ledger.call(assign), recipients)
+        assign, recipients = self._pusher.prepare(idle)
+        await self._pusher.push(await self._ledger.call(assign), recipients)
         opens_at, _ = await self._ledger.read(lambda reader: reader.openings(self._ledger.now()), brief=True)
         if opens_at is not None:
             return min(MAX_SLEEP_S, max(0.0, opens_at - self._ledger.now()))

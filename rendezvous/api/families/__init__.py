@@ -1,4 +1,4 @@
-"""The steps that differ between pages, function calls and other tasks. ``base`` has their interface.
+"""The steps that differ between pages, function calls and other tasks. Applications extend ``base.Family``.
 
-Workers' requests reach the crawler only through this package. It may import no request handler.
+It may import no request handler.
 """

@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import inspect
 import typing
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, Final, Generic, TypeVar
 
 import attrs
@@ -17,12 +17,15 @@ import msgspec
 from aiohttp import web
 
 from rendezvous.ledger.models.base import WorkerRef
-from swarm.model import Address, Refusal, Role
+from swarm.model import Address, Refusal, RefusalCode, Role
 from swarm.wire import Response
 
 DEFAULT_BODY_BYTES: Final = 64 * 1024
 #: The roles of a public route, which needs no API key.
 ANYONE: Final[frozenset[Role]] = frozenset()
+WORKERS: Final = frozenset({Role.WORKER})
+#: Requesters, who see their own jobs, and operators, who see all.
+OWNERS: Final = frozenset({Role.REQUESTER, Role.OPERATOR})
 
 
 T = TypeVar("T", bound=msgspec.Struct)
@@ -124,6 +127,8 @@ class Route:
         limited: whether the rate limit applies. Health checks are exempt.
         enveloped: whether the response struct includes its own envelope.
         has_hello: whether a worker enrols or polls here, so that its message may state its version.
+        example: an example of the request body, for an application's route. The core's are in ``spec``.
+        errors: the error codes that are specific to an application's route.
     """
 
     method: str
@@ -141,6 +146,8 @@ class Route:
     limited: bool = True
     enveloped: bool = False
     has_hello: bool = False
+    example: Mapping[str, Any] | None = attrs.field(default=None, eq=False)
+    errors: Collection[RefusalCode] = ()
 
     @functools.cached_property
     def body(self) -> type[msgspec.Struct] | None:

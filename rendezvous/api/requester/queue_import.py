@@ -18,6 +18,7 @@ import msgspec
 from msgspec import Meta
 from msgspec.structs import replace
 
+from rendezvous.api.families.steps import Families
 from rendezvous.api.requester.submit import TASKS_PER_SLICE, check_reward, check_task_dedupe_ttl, prepare
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.hooks import LedgerHooks, transfer_row
@@ -158,7 +159,7 @@ async def _import_part(server: ApiServer, job: JobId, lines: Sequence[_Line]) ->
     plain = []
     whole = {}
     for line in lines:
-        task = _prepare(line, job, paid=server.publisher.is_paid)
+        task = _prepare(line, job, server.families, paid=server.publisher.is_paid)
         if isinstance(task, Refusal):
             outcomes[line.number] = task
         elif line.metadata.state is None:
@@ -174,8 +175,8 @@ async def _import_part(server: ApiServer, job: JobId, lines: Sequence[_Line]) ->
     return outcomes
 
 
-def _prepare(line: _Line, job: JobId, *, paid: bool) -> PreparedTask | Refusal:
-    task = prepare(line.task, job=job)
+def _prepare(line: _Line, job: JobId, families: Families, *, paid: bool) -> PreparedTask | Refusal:
+    task = prepare(line.task, families, job=job)
     if isinstance(task, Refusal):
         return task
     key, state = line.metadata.kept_key, line.metadata.state

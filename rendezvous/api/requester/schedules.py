@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 from functools import partial
 from typing import Any, Final
 
 import msgspec
 from uuid_utils import uuid7
 
-from rendezvous.api.families.base import Review
+from rendezvous.api.families.steps import Families
 from rendezvous.api.http.request import Call, Empty, Posted
-from rendezvous.api.requester.outputs import check_output
 from rendezvous.api.requester.submit import idempotency_key, mark_request, validate_submission
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.jobs.deliveries import Redeliver
@@ -28,6 +26,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.policy.schedules import Timing, due_after
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.tasks.privacy import check_privacy
+from swarm.errors import MalformedInput
 from swarm.model import JobId, Refusal, RefusalCode, Role
 from swarm.protocol.deliveries import Redelivery, ScheduleOutput
 from swarm.protocol.schedules import NewSchedule, Overlap, ScheduleChange, SchedulePart, ScheduleView
@@ -184,7 +183,7 @@ async def start_now(
     """
     key, paid = key or str(uuid7()), server.publisher.is_paid
     while run := await server.ledger.read(partial(LedgerReader.manual_run, schedule=schedule)):
-        result = await start_run(server.ledger, run, paid=paid, by_hand=key, who=who, why=why, review=server.review_job)
+        result = await start_run(server.ledger, server.families, run, paid=paid, by_hand=key, who=who, why=why)
         if not isinstance(result, NotStarted):  # otherwise it was changed or deleted after the read
             server.schedules_changed.set()
             return result
@@ -193,24 +192,24 @@ async def start_now(
 
 async def start_run(
     ledger: Ledger,
+    families: Families,
     run: DueRun,
     *,
     paid: bool,
     by_hand: str | None = None,
     who: str | None = None,
     why: str = "",
-    review: Review | None = None,
 ) -> JobId | NotStarted | Refusal:
     """Create the job for a run, or submit its next part.
 
     Args:
         ledger: the ledger that holds the schedule.
+        families: validates the run's tasks.
         run: a run from ``LedgerReader.due_runs``.
         paid: whether the swarm has an escrow contract.
         by_hand: the idempotency key of a manual run, which starts even if the schedule is not due.
         who: the operator to record in the audit log, if the schedule belongs to someone else.
         why: the reason to record.
-        review: checks that the baseline of a crawl was a good run.
 
     Raises:
         LedgerUnavailable: the run may or may not have started.
@@ -220,7 +219,7 @@ async def start_run(
         return await ledger.call(op)
     submission = decode(run.submission, Submission)
     submission = msgspec.structs.replace(submission, job=run.job, name=submission.name or run.name)
-    submit = await validate_submission(submission, owner=run.owner, paid=paid, ledger=ledger, review=review)
+    submit = await validate_submission(submission, owner=run.owner, paid=paid, families=families)
     if isinstance(submit, Refusal) and submit.code is RefusalCode.NO_SPENDING_LIMIT:  # stored before 0.8.0
         change = f"swarm schedule change {quote(run.name)} crawl … --budget AMOUNT"
         submit = Refusal(submit.code, f"a paid crawl needs a budget or a page limit; repeat its options in: {change}")
@@ -239,7 +238,7 @@ async def _prepare_submission(
     if isinstance(marked, Refusal):
         return marked
     op = await validate_submission(
-        marked[0], owner=call.identity.owner, paid=server.publisher.is_paid, ledger=server.ledger
+        marked[0], owner=call.identity.owner, paid=server.publisher.is_paid, families=server.families, is_dry_run=True
     )
     if isinstance(op, Refusal):
         return op
@@ -254,8 +253,10 @@ async def _prepare_output(server: ApiServer, output: ScheduleOutput | None, *, o
     """Validate an output and return its stored form."""
     if output is None:
         return None
-    await asyncio.to_thread(check_output, server.allowed_outputs, output, owner=owner)
-    return encode(output).decode()
+    for services in server.apps:
+        if await services.accept_output(output, owner):
+            return encode(output).decode()
+    raise MalformedInput("this root cannot write the runs of schedules to an output")
 
 
 async def _find(server: ApiServer, call: Call) -> tuple[int, ScheduleView] | Refusal:

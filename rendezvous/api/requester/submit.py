@@ -19,12 +19,10 @@ import msgspec
 import orjson
 from uuid_utils import uuid7
 
-from rendezvous.api.families.base import Review
-from rendezvous.api.families.steps import prepare_submission, prepare_task
+from rendezvous.api.families.steps import Families
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
-from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
@@ -112,8 +110,7 @@ async def submit(
         submission,
         owner=call.identity.owner,
         paid=server.publisher.is_paid,
-        ledger=server.ledger,
-        review=server.review_job,
+        families=server.families,
         key=api_key,
     )
     if isinstance(op, Refusal):
@@ -161,7 +158,7 @@ async def _submit_batch(server: ApiServer, call: Call, op: Submit) -> SubmitResu
     ends = _read_key(call, ENDS_HEADER)
     if isinstance(ends, Refusal):
         return ends
-    return await server.waker.submit(msgspec.structs.replace(op, continues=continues, ends=ends))
+    return await server.pusher.submit(msgspec.structs.replace(op, continues=continues, ends=ends))
 
 
 def idempotency_key(call: Call) -> str | Refusal | None:
@@ -182,8 +179,8 @@ async def validate_submission(
     owner: str,
     charged: bool = False,
     paid: bool,
-    ledger: Ledger,
-    review: Review | None = None,
+    families: Families,
+    is_dry_run: bool = False,
     key: str | None = None,
 ) -> Submit | Refusal:
     """Validate a submission and build its ledger operation, without the submission's request options.
@@ -193,14 +190,14 @@ async def validate_submission(
         owner: the owner of the tasks.
         charged: ignored, like ``Submit.charged``.
         paid: whether the swarm has an escrow contract.
-        ledger: used to find the baseline of an incremental crawl.
-        review: checks that the baseline was a good run.
+        families: validates what depends on the family of each task.
+        is_dry_run: whether the operation will be discarded.
         key: the requester's API key, as for ``mark_request``. Without it, tasks cannot have their own request options.
     """
     job: JobId = submission.job or str(uuid7())
     prepared: list[PreparedTask] = []
     for index, task in enumerate(submission.tasks):
-        result = _prepare_with_request(task, job=job, key=key)
+        result = _prepare_with_request(task, families, job=job, key=key)
         if isinstance(result, Refusal):
             return Refusal(result.code, f"tasks[{index}]: {result.message}", details=result.details)
         reward_error = check_reward(result, paid=paid)
@@ -226,7 +223,7 @@ async def validate_submission(
         trusted_only=submission.trusted_only,
         trust_all_workers=submission.trust_all_workers,
     )
-    return await prepare_submission(op, submission, ledger, review)
+    return await families.prepare_submission(op, is_dry_run=is_dry_run)
 
 
 def mark_request(submission: Submission, *, key: str) -> tuple[Submission, tuple[str, str] | None] | Refusal:
@@ -274,15 +271,15 @@ def _mark_task(task: NewTask, options: RequestOptions, digest: str) -> NewTask:
     )
 
 
-def _prepare_with_request(task: NewTask, *, job: JobId, key: str | None) -> PreparedTask | Refusal:
+def _prepare_with_request(task: NewTask, families: Families, *, job: JobId, key: str | None) -> PreparedTask | Refusal:
     """Prepare a task that may have request options of its own."""
     if task.request is None or key is None:
-        return prepare(task, job=job)
+        return prepare(task, families, job=job)
     if task.kind == CRAWL_KIND:
         return Refusal(RefusalCode.BAD_REQUEST, "request: the options of a crawl must be set on the submission")
     try:
         stored = _encode_options(task.request, key)
-        prepared = prepare(_mark_task(task, task.request, stored[0]), job=job)
+        prepared = prepare(_mark_task(task, task.request, stored[0]), families, job=job)
     except MalformedInput as exc:
         return Refusal(RefusalCode.BAD_REQUEST, f"request: {exc}")
     return prepared if isinstance(prepared, Refusal) else msgspec.structs.replace(prepared, request=stored)
@@ -300,7 +297,7 @@ def check_reward(task: PreparedTask, *, paid: bool) -> Refusal | None:
     return None
 
 
-def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
+def prepare(task: NewTask, families: Families, *, job: JobId) -> PreparedTask | Refusal:
     """Validate a task and convert it to the form that the ledger stores."""
     if task.request is not None:
         return Refusal(RefusalCode.BAD_REQUEST, "request: per-task options are only supported by POST /v1/tasks")
@@ -313,7 +310,7 @@ def prepare(task: NewTask, *, job: JobId) -> PreparedTask | Refusal:
     longest_run_s = choose_rules(task.kind, task.urls).longest_run_s
     if task.max_run_s > longest_run_s:
         return Refusal(RefusalCode.BAD_REQUEST, f"max_run_s can be at most {longest_run_s} for {task.kind} tasks")
-    form = prepare_task(task, job)
+    form = families.prepare_task(task, job)
     if isinstance(form, Refusal):
         return form
     try:

@@ -17,10 +17,9 @@ from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.preparations import describe_preparations, find_preparation, list_preparations
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, read_funding_stall
-from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
 from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import Cancel, ChangeRules, Replay
+from rendezvous.ledger.models.ops import Cancel, Replay
 from rendezvous.ledger.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.pauses import check_paused, pauses_of
@@ -38,8 +37,6 @@ from swarm.system.text.forecast import Forecast
 from swarm.wire import (
     MAX_INT,
     MAX_TASKS_PER_SUBMISSION,
-    AddressView,
-    CrawlRules,
     ErrorBody,
     JobProgress,
     JobSample,
@@ -214,7 +211,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         status=view.status,
         message=message + _describe_preparations(server, view) + await _describe_faults(server, view),
         live_workers=len(live),
-        output=server.live_output.tails.get((task_id, view.assignee), "") if view.status == Status.ACTIVE else "",
+        output="".join(app.get_recent_output(view) for app in server.apps) if view.status == Status.ACTIVE else "",
         outage=outages[0].code if outages else None,
         holders=tuple(holders),
         workers=tuple(
@@ -499,9 +496,9 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
     repairs the job's rows. A repaired task's result is the amended manifest, not the one in its receipt.
     """
     job_id, owner, params = call.path("id"), call.identity.owner_filter, call.queries
-    is_pending = await server.ledger.read(lambda reader: reader.is_repair_pending(job_id, owner), brief=True)
-    if is_pending and not await server.fields.repair(job_id):
-        return Page(items=(), next=params["cursor"] or "0.0")
+    for services in server.apps:
+        if not await services.prepare_results(job_id, owner):
+            return Page(items=(), next=params["cursor"] or "0.0")
 
     def read(reader: LedgerReader) -> Page | None:
         page = reader.finished_tasks(job_id, params["cursor"], params["limit"])
@@ -510,36 +507,6 @@ async def results(server: ApiServer, call: Call) -> Page | Refusal:
 
     page = await server.ledger.read(read)
     return job_not_found(job_id) if page is None else page
-
-
-async def address(server: ApiServer, call: Call) -> AddressView | Refusal:
-    """Look up a URL in your most recent crawl that discovered it."""
-    url, job_id, owner = call.queries["url"], call.queries["job"], call.identity.owner_filter
-    result = await server.ledger.read(lambda reader: CrawlReader(reader).explain_url(url, owner, job_id))
-    message = "you have no crawls, and URLs can only be looked up in a crawl"
-    return result or (job_not_found(job_id) if job_id else Refusal(RefusalCode.NOT_FOUND, message))
-
-
-async def change_rules(server: ApiServer, call: Posted[CrawlRules]) -> JobChanged | Refusal:
-    """Change the rules of a crawl, even while it is running.
-
-    URLs that were skipped before and match the new rules are queued.
-    """
-    from rendezvous.apps.crawler.links import check_start
-
-    start_error = check_start(call.body)
-    if start_error is not None:
-        return start_error
-    job_id, changed, cursor = call.path("id"), 0, ""
-    while True:
-        change = ChangeRules(owner=call.identity.owner_filter, job=job_id, rules=call.body, after=cursor)
-        result = await server.ledger.call(change)
-        if isinstance(result, Refusal):
-            return result
-        changed += result[0]
-        if result[1] is None:
-            return JobChanged(job=job_id, changed=changed)
-        cursor = result[1]
 
 
 async def cancel_job(server: ApiServer, call: Call) -> JobChanged | Refusal:

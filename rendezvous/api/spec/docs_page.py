@@ -16,7 +16,7 @@ import orjson
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.request import ANYONE, Route
 from rendezvous.api.spec.error_codes import refusals
-from rendezvous.api.spec.examples import BODIES, PATH_PARAMETERS
+from rendezvous.api.spec.examples import PATH_PARAMETERS, get_example_body
 from rendezvous.api.spec.openapi import TAGS, subject_of
 
 _PAGE: Final = """<!doctype html>
@@ -97,7 +97,7 @@ def _curl_example(route: Route, url: str) -> str:
     if route.roles != ANYONE:
         parts.append('-H "Authorization: Bearer $KEY"')
     if route.body is not None:
-        body = orjson.dumps(BODIES.get(route.handler.__name__)).decode()
+        body = orjson.dumps(get_example_body(route)).decode()
         parts.append(f"-H 'Content-Type: application/json' -d {shlex.quote(body)}")
     if route.raw:
         parts.append("--data-binary @queue.jsonl")

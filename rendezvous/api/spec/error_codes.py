@@ -22,7 +22,7 @@ _NOT_GRANTED: Final = frozenset(code for code, status in STATUS_OF.items() if st
     _C.STALE_TURN,
 }
 #: Errors for a lease that the worker does not hold.
-_NOT_HELD: Final = frozenset({_C.INVALID_ASSIGNEE, _C.LEASE_EXPIRED, _C.WRONG_STATUS})
+NOT_HELD: Final = frozenset({_C.INVALID_ASSIGNEE, _C.LEASE_EXPIRED, _C.WRONG_STATUS})
 _MONEY: Final = frozenset({_C.ALLOWANCE_EXCEEDED, _C.BUDGET_EXCEEDED})
 #: Errors from any endpoint that accepts a submission.
 _SUBMISSION: Final = _MONEY | {
@@ -37,20 +37,18 @@ _SUBMISSION: Final = _MONEY | {
     _C.URLS_OF_MANY_HOSTS,
 }
 
-#: Endpoint-specific errors, keyed by handler name.
+#: The errors that are specific to an endpoint of the core, keyed by handler name.
 _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "add": _SUBMISSION | {_C.WRONG_STATUS},
-    "address": frozenset({_C.NOT_FOUND}),
     "admit": frozenset({_C.NOT_FOUND}),
     "archive": frozenset({_C.WRONG_STATUS}),
     "cancel_task": frozenset({_C.WRONG_STATUS}),
     "change": _SUBMISSION,
     "public_status": frozenset({_C.NOT_FOUND}),
     "public_status_page": frozenset({_C.NOT_FOUND}),
-    "change_rules": frozenset({_C.BAD_URL}),
     "check_link": frozenset({_C.LEDGER_UNAVAILABLE}),
     "claim": _NOT_GRANTED | {_C.INVALID_ASSIGNEE},
-    "complete": _NOT_HELD
+    "complete": NOT_HELD
     | {
         _C.IPFS_UNAVAILABLE,
         _C.RESULT_DIFFERS,
@@ -67,7 +65,6 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "contents": frozenset({_C.IPFS_UNAVAILABLE}),
     "delete_job": frozenset({_C.WRONG_STATUS}),
     "deliver": frozenset({_C.WRONG_STATUS}),
-    "directory": frozenset({_C.LEDGER_UNAVAILABLE, _C.NOT_FOUND}),
     "end_rule": frozenset({_C.NOT_FOUND}),
     "enrol": frozenset(
         {
@@ -83,21 +80,18 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
             _C.VERSION_UNSUPPORTED,
         }
     ),
-    "fail": _NOT_HELD,
+    "fail": NOT_HELD,
     "import_queue": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
     "input_block": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE}),
     "input_permit": frozenset({_C.INVALID_ASSIGNEE}),
-    "keep": frozenset({_C.NOT_FOUND, _C.SIGNATURE_INVALID}),
     "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH, _C.PUBLIC_STORE}),
-    "output_block": frozenset({_C.IPFS_UNAVAILABLE}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "pause_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),
-    "proxied_robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "put_rule": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "put_part": _SUBMISSION,
     "quarantine": frozenset({_C.NOT_FOUND}),
     "readyz": frozenset({_C.LEDGER_UNAVAILABLE, _C.SHUTTING_DOWN}),
-    "release": _NOT_HELD,
+    "release": NOT_HELD,
     "replay_job": _MONEY,
     "replay_task": _MONEY | {_C.WRONG_STATUS},
     "resume": frozenset({_C.NOT_FOUND}),
@@ -105,12 +99,8 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "reserve_space": frozenset({_C.STORE_FULL}),
     "reuse_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "revoke": frozenset({_C.NOT_FOUND}),
-    "robots": frozenset({_C.HOST_BUSY, _C.ROBOTS_UNAVAILABLE}),
     "run_now": _SUBMISSION | {_C.IDEMPOTENCY_MISMATCH, _C.WRONG_STATUS},
-    "save_cookies": _NOT_HELD,
-    "login_session": _NOT_HELD,
     "peer_tunnel": frozenset({_C.NOT_FOUND}),
-    "send_live_output": frozenset({_C.INVALID_ASSIGNEE}),
     "send_test_alert": frozenset({_C.WRONG_STATUS}),
     "session": frozenset({_C.DUPLICATE_IDENTITY}),
     "successor": frozenset({_C.SIGNATURE_INVALID, _C.WRONG_STATUS}),
@@ -119,7 +109,6 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "turns": frozenset({_C.DUPLICATE_IDENTITY, _C.IPFS_UNAVAILABLE, _C.STALE_TURN}),
     "unquarantine": frozenset({_C.NOT_FOUND}),
     "upload_bundle": frozenset({_C.IPFS_UNAVAILABLE, _C.STORE_FULL}),
-    "upload_output": frozenset({_C.INVALID_ASSIGNEE, _C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "upload_small_inputs": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
     "upload_input": frozenset({_C.IPFS_UNAVAILABLE, _C.STORAGE_LIMIT_EXCEEDED, _C.STORE_FULL}),
 }
@@ -127,7 +116,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
 
 def refusals(route: Route) -> dict[int, list[RefusalCode]]:
     """Return a route's possible error codes, grouped by HTTP status."""
-    codes = {_C.BAD_REQUEST, _C.HEADERS_TOO_LARGE, _C.INTERNAL, _C.UNSTORABLE_TEXT}
+    codes = {_C.BAD_REQUEST, _C.HEADERS_TOO_LARGE, _C.INTERNAL, _C.UNSTORABLE_TEXT, *route.errors}
     codes |= _BY_HANDLER.get(route.handler.__name__, frozenset())
     if route.limited:
         codes.add(_C.RATE_LIMITED)

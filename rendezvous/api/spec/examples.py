@@ -1,6 +1,6 @@
 """Example path parameters and request bodies for the API documentation.
 
-Bodies are keyed by handler name. A test checks that each one is valid.
+The core's bodies are keyed by handler name. A test checks that each one is valid.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
+from rendezvous.api.http.request import Route
 from swarm import __version__
 
 _TASK: Final = "01987f3e-7c1a-7d5e-9b2f-3c4d5e6f7a8b"
@@ -56,8 +57,6 @@ BODIES: Final[Mapping[str, Any]] = {
     "change": {"cron": "0 6 * * *", "paused": False},
     "deliver": {"job": _TASK, "force": False},
     "put_part": {"number": 1, "submission": _SUBMISSION},
-    "end_warnings": {"fields": ["price"], "how": "repaired"},
-    "change_rules": {"start": ["https://example.com/"], "exclude": ["*/calendar/*"], "max_pages": 5_000},
     "contents": {"cids": [_CID]},
     "reuse_input": {"cids": [_CID]},
     "enrol": {
@@ -78,16 +77,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "complete": {"fence": 7, "cid": _CID, "ran_s": 0.8},
     "fail": {"fence": 7, "reason": "http_5xx", "detail": "503 Service Unavailable", "retry_after_s": 60},
     "release": {"fence": 7},
-    "keep": {"key": "A" * 43 + "=", "created": 1_767_225_600, "expires": 1_767_312_000, "signature": "A" * 86 + "=="},
-    "robots_batch": {"origins": ["https://example.com", "https://example.org"]},
-    "proxied_robots": {"origin": "https://example.com", "proxy": "http://proxy.example:3128"},
-    "login_session": {"fence": 4711, "expired": 1},
     "update_credit": {"name": "Ada's lab"},
-    "save_cookies": {
-        "fence": 1,
-        "cookies": [{"name": "region", "value": "eu", "domain": "example.com", "path": "/", "max_age_s": 3600}],
-    },
-    "send_live_output": {"pieces": [{"channel": 1, "offset": 0, "data": "c3RlcCAxCg=="}]},
     "submit_statement": {"results": [{"task": _TASK, "fence": 7}], "is_last": True},
     "put_rule": {"kind": "pause", "host": "example.com", "why": "requested by the site owner"},
     "pause": {"host": "example.com", "why": "requested by the site owner"},
@@ -100,3 +90,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "admit": {"owner": _ADDRESS, "why": "the machine was reinstalled"},
     "apart": {"host": "example.com", "why": "the site limits requests per network"},
 }
+
+
+def get_example_body(route: Route) -> Any:
+    return BODIES.get(route.handler.__name__) if route.example is None else route.example

@@ -11,13 +11,14 @@ import orjson
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.request import ANYONE, Query, Route
 from rendezvous.api.spec.error_codes import refusals
-from rendezvous.api.spec.examples import BODIES, PATH_PARAMETERS
+from rendezvous.api.spec.examples import PATH_PARAMETERS, get_example_body
 from swarm import __version__
 from swarm.model import RefusalCode, Role
 from swarm.wire import ErrorBody
 
 _REF: Final = "#/components/schemas/{name}"
 _JSON: Final = "application/json"
+_TEXT_PARAMETER: Final = {"schema": {"type": "string"}}
 
 #: OpenAPI tags in display order: name, description and path prefixes.
 TAGS: Final = (
@@ -146,7 +147,7 @@ def _operation(route: Route, schemas: dict[type[msgspec.Struct], dict[str, Any]]
     if route.raw:
         operation["requestBody"] = {"content": {"text/plain": {"schema": {"type": "string"}}}}
     if route.body is not None:
-        content = {"schema": schemas[route.body], "example": BODIES.get(name)}
+        content = {"schema": schemas[route.body], "example": get_example_body(route)}
         operation["requestBody"] = {"required": not route.body_optional, "content": {_JSON: content}}
     return operation
 
@@ -196,7 +197,7 @@ def _parameters(route: Route) -> Iterator[dict[str, Any]]:
     for part in route.path.split("/"):
         if part.startswith("{"):
             name = part[1:-1]
-            yield {"name": name, "in": "path", "required": True, **PATH_PARAMETERS[name]}
+            yield {"name": name, "in": "path", "required": True, **PATH_PARAMETERS.get(name, _TEXT_PARAMETER)}
     yield from (_parameter(query, "query") for query in route.queries)
     yield from (_parameter(query, "header") for query in route.headers)
 

@@ -9,10 +9,9 @@ from __future__ import annotations
 from typing import Annotated, Any, Final
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from rendezvous.api.dispatch.poll import grant_of
-from rendezvous.api.families.base import Services
-from rendezvous.api.families.steps import add_follow_ups, prepare_grants
 from rendezvous.api.http.envelope import copy_as, outcome_of
 from rendezvous.api.http.request import Posted
 from rendezvous.api.operator.workers import get_calling_worker
@@ -79,9 +78,8 @@ async def claim(server: ApiServer, call: Posted[Claim]) -> Grant | Refusal:
     task_id = call.path("id")
     result = await _partial_poll(server, worker, boot=body.boot, facts=worker.facts, offers=(task_id,), explain=True)
     if result.granted:
-        services = Services(server.ledger, server.store, server.baselines)
-        (granted,) = await prepare_grants(result.granted, worker.facts, services)
-        return grant_of(granted)
+        (granted,) = await server.families.prepare_grants(result.granted, worker.facts)
+        return grant_of(replace(granted, task=replace(granted.task, arguments={})))  # only polls attach these
     return result.refused.get(task_id) or task_not_found(task_id)
 
 
@@ -96,7 +94,7 @@ async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refus
     task_id = call.path("id")
     if len(task_id) != 36:
         return task_not_found(task_id)
-    checked = await verify_all(
+    verified = await verify_all(
         (copy_as(Done, call.body, task=task_id),),
         worker=worker.ref,
         payout=call.identity.payout or worker.payout,
@@ -104,8 +102,8 @@ async def complete(server: ApiServer, call: Posted[Complete]) -> Outcome | Refus
         store=server.store,
         ledger=server.ledger,
     )
-    checked = await server.checks.check(checked, worker=worker.ref, boot=worker.boot)
-    (item,) = await add_follow_ups(checked, worker.ref, Services(server.ledger, server.store))
+    checked = await server.families.check_results(verified, worker=worker.ref, boot=worker.boot)
+    (item,) = await server.families.add_follow_ups(checked, worker.ref)
     if isinstance(item, Refusal):
         return item
     return await _report(server, worker, done=(item,))

@@ -28,8 +28,9 @@ from rendezvous.alerts.watch import DELIVERY_FAILED, DELIVERY_INCOMPLETE
 from rendezvous.api.app import build_app
 from rendezvous.api.http.auth import Keys, digest_of, new_key
 from rendezvous.api.http.request import Caller
-from rendezvous.api.requester.outputs import prepare_output
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.crawler.outputs import prepare_output
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.ledger.jobs.deliveries import LEASE_S, ClaimDelivery, Delivery, FinishDelivery, RenewDelivery
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import MalformedInput, SwarmError
@@ -120,7 +121,7 @@ class Deliverer:
             return outcome(state=DeliveryState.WITHHELD, detail="the job was deleted")
         if delivery.is_superseded and not delivery.is_forced:
             return outcome(state=DeliveryState.SUPERSEDED, detail=f"{name} already has a later run")
-        allowed = self._server.allowed_outputs
+        allowed = self._server.apps.get(CrawlerServices).allowed_outputs
         try:
             output = await asyncio.to_thread(prepare_output, allowed, delivery.output, owner=delivery.owner)
             async with asyncio.timeout(EXPORT_TIMEOUT_S), _serve_owner(self._server, delivery.owner) as (url, key):

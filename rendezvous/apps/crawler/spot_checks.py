@@ -1,8 +1,8 @@
 """Spot checks, which extract a result's rows again from its stored pages and compare them.
 
 A shrinking sample of every untrusted worker's pages is parsed again. In jobs with ``acceptance: spot-check``, some
-results are also held back until a second worker has fetched the same page, or has run the same function call. A result
-that cannot be checked, for example because its task kind extracts no rows, is accepted.
+results are also held back until a second worker has fetched the same page. A result that cannot be checked, for example
+because its task kind extracts no rows, is accepted.
 
 Another version of an executor or of its libraries may read a page differently, so the requester gets the root's rows
 instead of any that differ. Values that are not on the page are rejected and not paid. They count towards a ban, unless
@@ -15,7 +15,7 @@ import random
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import attrs
 import msgspec
@@ -23,16 +23,17 @@ import orjson
 import structlog
 from cachetools import LRUCache
 
+from rendezvous.api.families.base import AWAITS_WORKERS, RequestedChecks
 from rendezvous.api.metrics import Metrics
 from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
+from rendezvous.apps.crawler.page_parser import PageParser, ParserBusy
 from rendezvous.apps.crawler.refetches import cross_check, mark_misread
-from rendezvous.apps.functions.family import AWAITS_WORKERS, CallSampler
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted
-from rendezvous.ledger.policy.families import CALL, PAGE, choose_rules
+from rendezvous.ledger.policy.families import PAGE
 from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.policy.spot_checks import REFETCH_UNTIL, check_rate, refetch_rate
 from rendezvous.ledger.readers.workers import CheckedTask
@@ -47,11 +48,7 @@ from swarm.errors import ContentMismatch, MalformedInput
 from swarm.ipfs import cid
 from swarm.model import Address, Cid, Refusal, RefusalCode, TaskId
 from swarm.system.net.urls import host_of
-from swarm.system.process.lazy import lazy_instance
 from swarm.wire import TaskBody
-
-if TYPE_CHECKING:
-    from rendezvous.apps.crawler.page_parser import PageParser
 
 #: Task kinds whose rows are extracted by selectors.
 SCRAPE: Final = "scrape"
@@ -139,8 +136,7 @@ class SpotChecks:
         self._fleet: Final = fleet
         self._chance: Final = chance
         self._clock: Final = clock
-        self._calls: Final = CallSampler(ledger, store, fleet, chance=chance, clock=clock)
-        self._parser: Final[PageParser] = lazy_instance("rendezvous.apps.crawler.page_parser:PageParser", niceness=0)
+        self._parser: Final = PageParser(niceness=0)
         self._records: Final[LRUCache[tuple[WorkerRef, str], _ParserRecord]] = LRUCache(MAX_RECORDS)
 
     async def aclose(self) -> None:
@@ -153,38 +149,25 @@ class SpotChecks:
             self._parser.warm_up()
 
     async def check(
-        self, reported: Sequence[DoneItem | Refusal], *, worker: WorkerRef, boot: str
+        self, reported: Sequence[DoneItem | Refusal], requested: RequestedChecks, *, worker: WorkerRef, boot: str
     ) -> list[DoneItem | Refusal]:
         """Spot-check a sample of the results, and return all of them with any verdicts attached.
 
         Raises:
             SwarmError: the ledger or the store is unavailable.
         """
-        results, checked_tasks = await self._check_requested(reported, worker)
+        results = list(reported)
+        if pages := requested.select(PAGE):
+            results = await self._check_pages(results, pages, worker, requested.passed)
         others = {
             index: item
             for index, item in enumerate(results)
-            if isinstance(item, DoneItem) and item.is_extracted and item.task not in checked_tasks
+            if isinstance(item, DoneItem) and item.is_extracted and item.task not in requested.tasks
         }
         if others and worker.address not in self._fleet.trusted:
             for index, checked in (await self._check_rows(others, worker, boot)).items():
                 results[index] = checked
         return results
-
-    async def _check_requested(
-        self, reported: Sequence[DoneItem | Refusal], worker: WorkerRef
-    ) -> tuple[list[DoneItem | Refusal], Set[TaskId]]:
-        """Check the results of jobs with ``acceptance: spot-check``. Return all results, and those jobs' tasks."""
-        tasks = [item.task for item in reported if isinstance(item, DoneItem) and item.verified]
-        if not tasks or not self._ledger.has_spot_checks:
-            return list(reported), frozenset()
-        passed, candidates = await self._ledger.read(lambda reader: reader.spot_check_tasks(worker, tasks), brief=True)
-        calls = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is CALL}
-        pages = {task: one for task, one in candidates.items() if choose_rules(one.kind, one.urls) is PAGE}
-        results = await self._calls.sample(reported, calls, passed)
-        if pages:
-            results = await self._check_pages(results, pages, worker, passed)
-        return results, candidates.keys()
 
     async def _check_rows(
         self, items: Mapping[int, DoneItem], worker: WorkerRef, boot: str
@@ -290,8 +273,6 @@ class SpotChecks:
         self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
     ) -> Difference | Refusal | None:
         """Call ``_compare_result``, and count its verdict."""
-        from rendezvous.apps.crawler.page_parser import ParserBusy
-
         try:
             difference = await self._compare_result(item, task, rows)
         except ParserBusy:

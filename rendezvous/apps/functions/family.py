@@ -3,32 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+import random
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from typing import Final
 
+import attrs
 import msgspec
 import orjson
 from msgspec.structs import replace
 
-from rendezvous.api.families.base import Review, Services
-from rendezvous.api.families.plugin import PluginFamily
-from rendezvous.apps.functions.call_results import UNREADABLE, compute_digest
+from rendezvous.api.families.base import AWAITS_WORKERS, Family, RequestedChecks
+from rendezvous.apps.functions.call_results import compute_digest
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.ledger import Ledger
+from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import DoneItem, Granted, Submit
 from rendezvous.ledger.policy.eligibility import WorkerFacts, check_sender
 from rendezvous.ledger.policy.families import CALL, choose_rules
 from rendezvous.ledger.policy.spot_checks import MAX_WORKERS, refetch_rate
 from rendezvous.ledger.readers.workers import CheckedTask
 from rendezvous.ledger.state.live_workers import LIVE_S
+from rendezvous.store.inputs import InputStore
 from rendezvous.store.port import RootStore
+from rendezvous.store.records import UNREADABLE
 from swarm.content.calls import Call, name_function
 from swarm.content.manifest import ContentRef
 from swarm.errors import SwarmError
 from swarm.model import JobId, Refusal, RefusalCode, TaskId
-from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, Submission, TaskBody
+from swarm.wire import MAX_POLL_BYTES, MAX_TASK_BYTES, TaskBody
 
 #: The kind and owner of calls, which decide the workers that can run them.
 _Group = tuple[str, str | None]
@@ -41,21 +46,21 @@ MIN_BUDGET_BYTES: Final = 256 * 1024
 BUDGET_BYTES_PER_GRANT: Final = MAX_ATTACHED_BYTES // 2
 MAX_BUDGET_BYTES: Final = MAX_POLL_BYTES * 5 // 8
 _MAX_CONCURRENT_DIGESTS: Final = 2
-AWAITS_WORKERS: Final = Refusal(
-    RefusalCode.RATE_LIMITED, "the root is waiting for other workers to reconnect; report this result again", 1.0
-)
 
 
-class CallFamily(PluginFamily):
-    """The steps for function calls. See ``Family``."""
+@attrs.frozen
+class CallFamily(Family):
+    """The steps for function calls. ``inputs`` has the arguments to send with grants."""
 
-    async def prepare_submission(
-        self, op: Submit, submission: Submission, ledger: Ledger, _review: Review | None, /
-    ) -> Submit | Refusal:
+    _ledger: Ledger
+    _inputs: InputStore
+    _checks: CallSampler
+
+    async def prepare_submission(self, op: Submit, _is_dry_run: bool, /) -> Submit | Refusal:
         """Reject calls whose results cannot be compared, if their job uses spot checks."""
-        is_checked = submission.acceptance == "spot-check"
-        if op.job_named and ledger.has_spot_checks:
-            is_checked = await ledger.read(lambda reader: reader.is_spot_checked(op.job, op.owner), brief=True)
+        is_checked = op.acceptance == "spot-check"
+        if op.job_named and self._ledger.has_spot_checks:
+            is_checked = await self._ledger.read(lambda reader: reader.is_spot_checked(op.job, op.owner), brief=True)
         if not is_checked:
             return op
         for task in op.tasks:
@@ -69,10 +74,10 @@ class CallFamily(PluginFamily):
         return op
 
     async def prepare_grants(
-        self, granted: Sequence[Granted], _versions: Mapping[TaskId, str | None], services: Services, /
+        self, granted: Sequence[Granted], _versions: Mapping[TaskId, str | None], /
     ) -> Sequence[Granted]:
         """Attach small uploaded arguments, which saves the worker a request for each."""
-        if services.inputs is None or any(grant.again for grant in granted):  # the link may have been too slow
+        if any(grant.again for grant in granted):  # the link may have been too slow
             return granted
         wanted: dict[JobId, list[tuple[int, ContentRef]]] = defaultdict(list)
         free_bytes = min(max(MIN_BUDGET_BYTES, BUDGET_BYTES_PER_GRANT * len(granted)), MAX_BUDGET_BYTES)
@@ -84,7 +89,7 @@ class CallFamily(PluginFamily):
         prepared = list(granted)
         with suppress(SwarmError, OSError):  # the worker's own request reports an outage
             for job, refs in wanted.items():
-                found = await services.inputs.read_small(job, [ref.cid for _, ref in refs], MAX_ATTACHED_BYTES)
+                found = await self._inputs.read_small(job, [ref.cid for _, ref in refs], MAX_ATTACHED_BYTES)
                 for index, ref in refs:
                     if (data := found.get(ref.cid)) and len(data) == ref.size_bytes:
                         task = prepared[index].task
@@ -92,12 +97,24 @@ class CallFamily(PluginFamily):
                         prepared[index] = replace(granted[index], task=task)
         return prepared
 
+    async def check_results(
+        self, reported: Sequence[DoneItem | Refusal], requested: RequestedChecks, _worker: WorkerRef, _boot: str, /
+    ) -> Sequence[DoneItem | Refusal]:
+        calls = requested.select(CALL)
+        return await self._checks.sample(reported, calls, requested.passed) if calls else reported
+
 
 class CallSampler:
-    """The selection of calls for spot checks. The ledger compares their results. See ``SpotChecks`` for arguments."""
+    """The selection of calls for spot checks. The ledger compares their results."""
 
     def __init__(
-        self, ledger: Ledger, store: RootStore, fleet: Fleet, *, chance: Callable[[], float], clock: Callable[[], float]
+        self,
+        ledger: Ledger,
+        store: RootStore,
+        fleet: Fleet,
+        *,
+        chance: Callable[[], float] = random.random,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._ledger: Final = ledger
         self._store: Final = store

@@ -20,9 +20,9 @@ from rendezvous.api.http.auth import bearer
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.http.request import Caller, Route
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
-from rendezvous.api.routes import ROUTES
 from rendezvous.apps.functions.ledger.code_senders import AllowCode
 from rendezvous.apps.programs.private_files import FileRoutes
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.jobs.open_jobs import CloseJob
 from rendezvous.ledger.models.admin_ops import RevokeLeases
@@ -175,7 +175,7 @@ async def serve_hub(
         newcomer_budget=0,
         is_private=True,
     )
-    await root.serve(settings, ready=lambda _: on_ready(started[0]), stop=stop, beside=serve_hosts)
+    await root.serve(settings, APPLICATIONS, ready=lambda _: on_ready(started[0]), stop=stop, beside=serve_hosts)
 
 
 def is_for_hosts(route: Route) -> bool:
@@ -221,7 +221,7 @@ def _build_app(resources: root.RootResources, hub: Hub, added: AddedHosts) -> we
         return await handler(request)
 
     server = resources.server
-    app = build_app(server, filter(is_for_hosts, ROUTES))
+    app = build_app(server, filter(is_for_hosts, server.routes))
     serve_ipfs_rpc(app, server, may_upload=is_worker(server.keys))
     app.router.add_get("/packages/{name}", list_wheels, allow_head=False)
     app.router.add_get("/wheels/{sha256}", send_wheel, allow_head=False)

@@ -38,7 +38,8 @@ async def _wait_for_new_era(server: ApiServer, era: int) -> int:
     era = server.ledger.era
     log.warning("recovery_began", era=era)
     server.keys.clear_cache()
-    server.crawl_delays.clear_cache()
+    for services in server.apps:
+        services.clear_caches()
     server.sessions.reconnect_all()  # each worker then introduces itself again, or enrols if its key was lost
     if isinstance(server.store, S3Store):
         try:

@@ -16,7 +16,7 @@ import structlog
 
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.watch import SCHEDULE_FAILED
-from rendezvous.api.families.base import Review
+from rendezvous.api.families.steps import Families
 from rendezvous.api.requester.schedules import start_run
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.jobs.schedules import DueRun, NotStarted, StartRun
@@ -42,20 +42,20 @@ class Scheduler:
 
     Args:
         ledger: Stores the schedules.
+        families: Validates the tasks of each run.
         alerts: Notified of runs that cannot start.
         changed: Set when a schedule's due time may have changed.
         paid: Whether the swarm can pay rewards.
-        review: Checks that the baseline of a crawl was a good run.
     """
 
     def __init__(
-        self, ledger: Ledger, alerts: Alerts, changed: asyncio.Event, *, paid: bool, review: Review | None = None
+        self, ledger: Ledger, families: Families, alerts: Alerts, changed: asyncio.Event, *, paid: bool
     ) -> None:
         self._ledger: Final = ledger
         self._alerts: Final = alerts
         self._changed: Final = changed
         self._paid: Final = paid
-        self._review: Final = review
+        self._families: Final = families
 
     async def run(self) -> None:
         """Start runs until cancelled."""
@@ -99,7 +99,7 @@ class Scheduler:
 
     async def _start(self, run: DueRun) -> None:
         try:
-            result = await start_run(self._ledger, run, paid=self._paid, review=self._review)
+            result = await start_run(self._ledger, self._families, run, paid=self._paid)
         except (LedgerUnavailable, ClosedError):
             raise
         except Exception:

@@ -1,4 +1,4 @@
-"""Objects whose modules are imported on first use, so that a job of functions does not load the crawler.
+"""Imports that are postponed, or made from a background thread.
 
 A target has the form ``"module:name"``.
 """
@@ -10,7 +10,7 @@ import importlib.util
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from functools import cache, partial
+from functools import cache
 from pkgutil import resolve_name
 from types import ModuleType
 from typing import Any
@@ -35,11 +35,6 @@ def lazy_function(target: str) -> Callable[..., Any]:
         return resolve_name(target)(*args, **kwargs)
 
     return call
-
-
-def lazy_instance(target: str, *args: object, **kwargs: object) -> Any:
-    """Return a proxy that instantiates a class when an attribute other than ``aclose`` is first read."""
-    return _Proxy(partial(lazy_function(target), *args, **kwargs))
 
 
 @cache
@@ -89,18 +84,3 @@ def _defer_import(name: str, **attributes: object) -> Iterator[None]:
         yield
     finally:
         remove()
-
-
-class _Proxy:
-    def __init__(self, create: Callable[[], Any]) -> None:
-        self._create = create
-        self._instance: Any = None
-
-    def __getattr__(self, name: str) -> Any:
-        if self._instance is None:
-            self._instance = self._create()
-        return getattr(self._instance, name)
-
-    async def aclose(self) -> None:
-        if self._instance is not None:
-            await self._instance.aclose()

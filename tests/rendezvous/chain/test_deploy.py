@@ -17,6 +17,7 @@ from eth_account import Account
 from harness.ledger import World
 from harness.services.hardhat import ETHER, Hardhat
 from harness.sites import ReceivedRequest, open_site, reply
+from rendezvous.apps.table import APPLICATIONS
 from rendezvous.chain.deploy import open_chain
 from rendezvous.chain.escrow import deploy_data
 from rendezvous.cli import run
@@ -78,7 +79,7 @@ def operator(hardhat: Hardhat, tmp_path: Path) -> Operator:
 def test_a_start_that_failed_for_lack_of_a_contract_does_not_prevent_deploying(operator: Operator) -> None:
     settings = RootSettings(data=operator.data, rpc=operator.url, p2p=False)
     with pytest.raises(ConfigurationError, match="no contract has been deployed"):
-        asyncio.run(open_root(settings, stop=asyncio.Event()).__aenter__())
+        asyncio.run(open_root(settings, APPLICATIONS, stop=asyncio.Event()).__aenter__())
     assert operator.deploy("--yes") == 0
 
 

@@ -15,6 +15,7 @@ import pytest
 from redis import Redis
 
 from harness.api import ApiHarness, running_api
+from harness.families import build_families
 from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
@@ -160,7 +161,9 @@ async def test_two_intakes_can_share_a_queue(server: RedisServer, queue: RedisQu
     location = f"{server.url}?queue={queue.name}&dedupe=off"
     async with (
         open_ledger(str(tmp_path / "ledger.db"), hooks=LEDGER_HOOKS) as ledger,
-        open_intakes((location, location), ledger, Metrics(), network_id="one", paid=False) as intakes,
+        open_intakes(
+            (location, location), ledger, Metrics(), build_families(ledger), network_id="one", paid=False
+        ) as intakes,
     ):
         assert len({intake.job for intake in intakes}) == 1
         running = [asyncio.create_task(intake.run()) for intake in intakes]
@@ -179,9 +182,14 @@ async def test_messages_stay_queued_while_ledger_is_locked(
     database = tmp_path / "ledger.db"
     async with (
         open_ledger(str(database), hooks=LEDGER_HOOKS, busy_timeout_ms=50) as ledger,
-        open_intakes((f"{server.url}?queue={queue.name}",), ledger, Metrics(), network_id="one", paid=False) as (
-            intake,
-        ),
+        open_intakes(
+            (f"{server.url}?queue={queue.name}",),
+            ledger,
+            Metrics(),
+            build_families(ledger),
+            network_id="one",
+            paid=False,
+        ) as (intake,),
     ):
         with contextlib.closing(sqlite3.connect(database, isolation_level=None)) as other:
             other.execute("BEGIN IMMEDIATE")

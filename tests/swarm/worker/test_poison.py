@@ -7,6 +7,7 @@ from typing import Any
 import orjson
 import pytest
 
+from harness.families import build_families
 from rendezvous.api.requester.submit import prepare
 from rendezvous.ledger.models.ops import PreparedTask
 from swarm.content.manifest import Manifest, UrlOutcome, decode_manifest, encode_manifest
@@ -32,7 +33,9 @@ def manifest(**changes: Any) -> Manifest:
 
 @pytest.mark.parametrize("depth", [1, 250, 251, 252, 253, 254, 255, 256, 900])
 def test_accepted_meta_can_be_encoded_in_manifest(depth: int) -> None:
-    prepared = prepare(NewTask(kind="noop", urls=("http://h.example/",), meta=nested(depth)), job=TASK)
+    prepared = prepare(
+        NewTask(kind="noop", urls=("http://h.example/",), meta=nested(depth)), build_families(), job=TASK
+    )
     if isinstance(prepared, PreparedTask):
         assert decode_manifest(encode_manifest(manifest(meta=prepared.meta))).meta == prepared.meta
     else:

@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.api.http.request import Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.apps.crawler.ledger.cookies import SaveCookies
+from rendezvous.apps.crawler.services import CrawlerServices
 from swarm.model import Refusal, RefusalCode
 from swarm.wire import CookieUpdate, LoginSession, SessionRequest
 from swarm.wire.fetching import CookiesSaved
@@ -32,4 +33,4 @@ async def login_session(server: ApiServer, call: Posted[SessionRequest]) -> Logi
     if worker is None:
         return _NOT_A_WORKER
     request = RequestSession(worker=worker, task=call.path("id"), fence=body.fence, expired=body.expired)
-    return await server.for_worker(worker).logins.get_session(request)
+    return await server.apps.get(CrawlerServices).get_sites(worker).logins.get_session(request)

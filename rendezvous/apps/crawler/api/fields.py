@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.apps.crawler.ledger.field_stats import FieldReader
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.admin_ops import Resume
 from rendezvous.ledger.policy.pauses import Scope, pauses_of
@@ -34,7 +35,7 @@ async def fields(server: ApiServer, call: Call) -> FieldsView | Refusal:
     """Get a job's field statistics, compared with the last good run."""
     job, owner = call.path("id"), call.identity.owner_filter
     exists = await server.ledger.read(partial(LedgerReader.has_job, job=job, owner=owner))
-    is_repairing = exists and not await server.fields.repair(job)
+    is_repairing = exists and not await server.apps.get(CrawlerServices).fields.repair(job)
     view = await _read_fields(server, job, owner)
     return view if isinstance(view, Refusal) else replace(view, is_repairing=is_repairing)
 
@@ -52,7 +53,7 @@ async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> Fiel
     if isinstance(resolved, Refusal):
         return resolved
     if resolved:  # accepting the loss of every field accepts the run
-        await server.fields.review(job)
+        await server.apps.get(CrawlerServices).fields.review(job)
     view = await _read_fields(server, job, owner)
     if resolved and isinstance(view, FieldsView) and not view.warnings:
         paused = pauses_of(await server.ledger.read(LedgerReader.pauses)).jobs.get(job)

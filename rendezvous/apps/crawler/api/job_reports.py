@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from functools import partial
 from typing import Final
 
@@ -25,6 +26,8 @@ from swarm.client.results import Result
 from swarm.errors import SwarmError
 from swarm.wire import JobView, encode
 
+#: Counted from the start of a report, which takes many minutes for a million results.
+REPORT_TTL_S: Final = 3600.0
 #: A lost block may be recovered from a worker.
 UNREADABLE_TTL_S: Final = 60.0
 
@@ -34,11 +37,11 @@ log = structlog.get_logger()
 class JobReports:
     """Reports that are built in the background. Threads do the work in small batches, so the event loop stays free."""
 
-    def __init__(self, ledger: Ledger, store: RootStore, fields: FieldGuard, cache: AsyncCache[JobReport]) -> None:
+    def __init__(self, ledger: Ledger, store: RootStore, fields: FieldGuard) -> None:
         self._ledger: Final = ledger
         self._store: Final = store
         self._fields: Final = fields
-        self._cache: Final = cache
+        self._cache: Final = AsyncCache[JobReport](ttl_s=REPORT_TTL_S, clock=time.monotonic)
         #: Large jobs are read one at a time.
         self._large_job_lock: Final = asyncio.Lock()
         self._parser_lock: Final = asyncio.Lock()

@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.api.http.request import Call
 from rendezvous.api.requester.tasks import find_job
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.crawler.services import CrawlerServices
 from swarm.client.jobs.report import JobReport
 from swarm.model import Refusal
 
@@ -21,4 +22,4 @@ async def report(server: ApiServer, call: Call) -> JobReport | Refusal:
     the finding ``unchecked``, and you should repeat the request. The results of a running job are not read.
     """
     job = await find_job(server, call, call.path("id"))
-    return job if isinstance(job, Refusal) else await server.reports.get(job, wait_s=WAIT_S)
+    return job if isinstance(job, Refusal) else await server.apps.get(CrawlerServices).reports.get(job, wait_s=WAIT_S)

@@ -14,19 +14,23 @@ import asyncio
 import contextlib
 from collections.abc import Collection
 from itertools import compress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.apps.crawler.ledger.proxies import HoldsProxy
 from rendezvous.apps.crawler.ledger.robots import RobotsReader
+from rendezvous.apps.crawler.services import CrawlerServices
 from swarm.errors import MalformedInput
 from swarm.model import Reason, Refusal, RefusalCode
 from swarm.system.net.urls import canonical, host_of, origin_of
 from swarm.wire import ProxiedRobotsRequest, RobotsAnswer
 from swarm.wire.fetching import RobotsBatchRequest, RobotsBatchResponse
 from swarm.wire.tasks import PUBLIC_ONLY_LABEL
+
+if TYPE_CHECKING:
+    from rendezvous.apps.crawler.robots.cache import RobotsCache
 
 #: Maximum retry delay sent to a worker. The ledger enforces the full delay.
 MAX_WAIT_S: Final = 60.0
@@ -38,35 +42,33 @@ _MAX_BATCH_CHARS: Final = 1024 * 1024
 
 async def robots(server: ApiServer, call: Call) -> RobotsAnswer | Refusal:
     """Get the robots.txt rules that apply to the swarm's user agent on an origin."""
-    server = server.for_worker(call.identity.worker)
+    cache = server.apps.get(CrawlerServices).get_sites(call.identity.worker).robots
     origin = canonical(call.queries["origin"])
-    is_cached = server.robots.get_cached(origin_of(origin))
+    is_cached = cache.get_cached(origin_of(origin))
     refusals, public = await _check_lookups(server, call, [] if is_cached else [origin])
     if refusals:
         return refusals[origin]
-    result = await server.robots.rules(origin, public_only=origin in public)
+    result = await cache.rules(origin, public_only=origin in public)
     return await _apply_to_host(server, call, host_of(origin), result)
 
 
 async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> RobotsBatchResponse | Refusal:
     """Get the robots.txt rules of several origins. Those that are not ready within half a second are left out."""
     worker = call.identity.worker
-    server = server.for_worker(worker)
+    cache = server.apps.get(CrawlerServices).get_sites(worker).robots
     is_trusted = worker is not None and worker.address in server.fleet.trusted
     uncached = {}
     for origin in call.body.origins:
         with contextlib.suppress(MalformedInput):  # reported by the lookup
             name = origin_of(canonical(origin))
             if is_trusted and origin in call.body.downloaded:
-                await server.robots.accept(name, call.body.downloaded[origin])
-            if server.robots.needs_fetch(name):
+                await cache.accept(name, call.body.downloaded[origin])
+            if cache.needs_fetch(name):
                 uncached[origin] = name
     refusals, public = await _check_lookups(server, call, uncached)
     offered = [*uncached.keys() - refusals.keys()] if is_trusted and call.body.can_download else []
-    delegated = tuple(
-        compress(offered, await asyncio.gather(*(server.robots.delegate(uncached[key]) for key in offered)))
-    )
-    results = await _look_up_ready(server, set(call.body.origins).difference(refusals, delegated), public)
+    delegated = tuple(compress(offered, await asyncio.gather(*(cache.delegate(uncached[key]) for key in offered))))
+    results = await _look_up_ready(cache, set(call.body.origins).difference(refusals, delegated), public)
     limiting = [origin for origin, result in results.items() if _may_limit_host(result)]
     applied = await asyncio.gather(
         *(_apply_to_host(server, call, host_of(origin), results[origin]) for origin in limiting)
@@ -83,13 +85,13 @@ async def robots_batch(server: ApiServer, call: Posted[RobotsBatchRequest]) -> R
 
 
 async def _look_up_ready(
-    server: ApiServer, origins: Collection[str], public: Collection[str]
+    cache: RobotsCache, origins: Collection[str], public: Collection[str]
 ) -> dict[str, RobotsAnswer | Refusal]:
     """Return the results that arrive in time. The other fetches continue in the background."""
     results: dict[str, RobotsAnswer | Refusal] = {}
 
     async def look_up(origin: str) -> None:
-        results[origin] = await server.robots.rules(origin, public_only=origin in public)
+        results[origin] = await cache.rules(origin, public_only=origin in public)
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_BATCH_WAIT_S):
@@ -104,13 +106,13 @@ def _may_limit_host(result: RobotsAnswer | Refusal) -> bool:
 async def proxied_robots(server: ApiServer, call: Posted[ProxiedRobotsRequest]) -> RobotsAnswer | Refusal:
     """Get an origin's robots.txt rules through the proxy of a task that you hold."""
     origin, proxy, worker = canonical(call.body.origin), call.body.proxy, call.identity.worker
-    server = server.for_worker(worker)
+    cache = server.apps.get(CrawlerServices).get_sites(worker).robots
     if worker is None or not await server.ledger.call(HoldsProxy(worker=worker, proxy=proxy)):
         return Refusal(RefusalCode.FORBIDDEN, "this worker holds no task that uses this proxy")
     refusals, public = await _check_lookups(server, call, [origin])
     if refusals:
         return refusals[origin]
-    result = await server.robots.rules(origin, proxy=proxy, public_only=origin in public)
+    result = await cache.rules(origin, proxy=proxy, public_only=origin in public)
     # All jobs share a host's rate limit, so only a response that the proxy cannot forge may change it.
     is_response = isinstance(result, RobotsAnswer) or (result.details or {}).get("reason") == Reason.HTTP_5XX
     if is_response and origin.startswith("https:"):
@@ -122,7 +124,7 @@ async def _apply_to_host(
     server: ApiServer, call: Call, host: str, result: RobotsAnswer | Refusal
 ) -> RobotsAnswer | Refusal:
     """Slow down or pause a host as its robots.txt requires."""
-    result = await server.crawl_delays.apply(host, result)
+    result = await server.apps.get(CrawlerServices).crawl_delays.apply(host, result)
     if isinstance(result, RobotsAnswer) and result.crawl_delay_s and await _granted_before_delay(server, call, host):
         return Refusal(
             RefusalCode.HOST_BUSY,

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.ledger.models.ops import KeepSigningKey
 from swarm.apps.crawler.web.signature import is_proven
 from swarm.model import Refusal, RefusalCode
@@ -23,20 +24,20 @@ _SIGNING_DISABLED: Final = Refusal(
 
 async def directory(server: ApiServer, call: Call) -> web.Response | Refusal:
     """List the public keys that sign the swarm's requests to sites (Web Bot Auth)."""
-    return _SIGNING_DISABLED if server.key_directory is None else await server.key_directory.serve()
+    key_directory = server.apps.get(CrawlerServices).key_directory
+    return _SIGNING_DISABLED if key_directory is None else await key_directory.serve()
 
 
 async def keep(server: ApiServer, call: Posted[SigningKey]) -> Empty | Refusal:
     """Register the key that your worker uses to sign requests to sites."""
     key = call.body
-    if server.key_directory is None:
+    key_directory = server.apps.get(CrawlerServices).key_directory
+    if key_directory is None:
         return _SIGNING_DISABLED
     if call.identity.worker is None:
         return Refusal(RefusalCode.FORBIDDEN, "this API key does not belong to a worker; enrol first")
-    if not is_proven(key, server.key_directory.agent):
-        return Refusal(
-            RefusalCode.SIGNATURE_INVALID, f"the key must sign the directory of {server.key_directory.agent}"
-        )
+    if not is_proven(key, key_directory.agent):
+        return Refusal(RefusalCode.SIGNATURE_INVALID, f"the key must sign the directory of {key_directory.agent}")
     ahead_s = key.created - server.wall()
     if abs(ahead_s) > MAX_SKEW_S:
         return Refusal(

@@ -7,6 +7,7 @@ from aiohttp import web
 from rendezvous.api.http.request import Call
 from rendezvous.api.requester.content import DOWNLOAD_HEADERS
 from rendezvous.api.resources import ApiServer
+from rendezvous.apps.functions.services import FunctionServices
 from rendezvous.errors import job_not_found
 from swarm.content.transcripts import LiveOutput
 from swarm.model import Refusal, RefusalCode
@@ -17,7 +18,7 @@ async def take_live_output(server: ApiServer, call: Call) -> LiveOutput | Refusa
     owner = await server.ledger.read(lambda reader: reader.find_job_owner(call.path("id")), brief=True)
     if owner is None or call.identity.owner_filter not in (None, owner):
         return job_not_found(call.path("id"))
-    return server.live_output.take(call.path("id"))
+    return server.apps.get(FunctionServices).live_output.take(call.path("id"))
 
 
 async def output_block(server: ApiServer, call: Call) -> web.Response | Refusal:

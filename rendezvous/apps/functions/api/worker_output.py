@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.worker.inputs import NOT_A_WORKER
+from rendezvous.apps.functions.services import FunctionServices
 from rendezvous.ledger.jobs.inputs import RelayingCall
 from swarm.content.manifest import MAX_OUTPUT_BLOCKS
 from swarm.content.transcripts import NewOutput, OutputReceipt
@@ -22,10 +23,11 @@ async def send_live_output(server: ApiServer, call: Posted[NewOutput]) -> Output
     held = await _find_call(server, call, must_relay=not call.body.tail)
     if isinstance(held, Refusal):
         return held
+    live_output = server.apps.get(FunctionServices).live_output
     if call.body.tail and call.identity.worker:
-        server.live_output.tails[call.path("id"), call.identity.worker.address] = call.body.tail
+        live_output.tails[call.path("id"), call.identity.worker.address] = call.body.tail
         return OutputReceipt(is_accepted=True)
-    return OutputReceipt(server.live_output.add(held.job, call.path("id"), call.body.pieces))
+    return OutputReceipt(live_output.add(held.job, call.path("id"), call.body.pieces))
 
 
 async def upload_output(server: ApiServer, call: Call) -> Empty | Refusal:

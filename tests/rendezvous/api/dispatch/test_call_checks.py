@@ -11,6 +11,7 @@ import pytest
 
 from harness.api import ApiHarness, Worker, running_api
 from rendezvous.apps.functions.call_results import MAX_PARSED_BYTES, digest_record
+from rendezvous.apps.functions.services import FunctionServices
 from rendezvous.ledger.policy.spot_checks import REFETCH_UNTIL
 from swarm import __version__
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -153,7 +154,7 @@ async def test_proven_workers_are_sampled_until_they_are_outvoted(tmp_path: Path
     async with running_api(tmp_path) as api:
         await submit(api, REFETCH_UNTIL + 4)
         mallory, alice, bob = [await join(api, name) for name in ("mallory", "alice", "bob")]
-        api.server.checks._calls._chance = lambda: 0.5
+        api.server.apps.get(FunctionServices).checks._chance = lambda: 0.5
         for _ in range(REFETCH_UNTIL):
             assert [await run(api, mallory), await run(api, alice)] == ["pending", "completed"]
         assert await run(api, mallory) == "completed"
@@ -213,7 +214,7 @@ async def test_restarted_root_gives_other_workers_time_to_reconnect(tmp_path: Pa
         if does_return:
             await join(api, "bob")
         else:
-            api.server.checks._calls._clock = lambda: math.inf
+            api.server.apps.get(FunctionServices).checks._clock = lambda: math.inf
         assert await run(api, alice) == ("pending" if does_return else "completed")
 
 

@@ -11,6 +11,7 @@ import pytest
 from harness.api import HELLO, ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.fleet import registry as fleet_module
 from rendezvous.wiring import save_workers
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -396,7 +397,7 @@ async def test_robots_lookups_for_unrelated_sites_are_rate_limited(tmp_path: Pat
         alice, bob, web, now_s = await api.worker("alice"), await api.worker("bob"), _FakeRobots(), [0.0]
         limiter = RateLimiter(Limits(stray_rate_per_s=0.5, stray_burst=2), clock=lambda: now_s[0])
         object.__setattr__(api.server, "limiter", limiter)
-        object.__setattr__(api.server, "robots", web)
+        api.server.apps.get(CrawlerServices).sites.robots = web
         (grant,) = await granted(api, alice, 1)
         assert grant["task"]["urls"] == ["http://h0.example/"]
 
@@ -420,7 +421,7 @@ async def test_tasks_granted_before_crawl_delay_are_released_and_serialized(
 ) -> None:
     async with running_api(tmp_path, host_rate=0.0) as api:
         alice, bob, carol = await api.worker("alice"), await api.worker("bob"), await api.requester("carol")
-        object.__setattr__(api.server, "robots", _FakeRobots(crawl_delay_s=0.01))
+        api.server.apps.get(CrawlerServices).sites.robots = _FakeRobots(crawl_delay_s=0.01)
         for number in range(3):
             await api.submit(carol, urls=(f"http://slow.example/{number}",))
         asking = "/v1/robots?origin=http://slow.example"

@@ -15,16 +15,15 @@ import aiohttp
 import msgspec
 import pytest
 
-from harness.api import full_disk, running_api
+from harness.api import ROUTES, full_disk, running_api
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.api import app as app_module
 from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.rate_limit import Limits, RateLimiter
 from rendezvous.api.http.request import ANYONE
 from rendezvous.api.readiness import CACHE_TTL_S
-from rendezvous.api.routes import ROUTES
 from rendezvous.api.spec.docs_page import docs_page
-from rendezvous.api.spec.examples import BODIES
+from rendezvous.api.spec.examples import BODIES, get_example_body
 from rendezvous.api.spec.openapi import openapi
 from swarm.errors import LedgerUnavailable
 from swarm.protocol.signing import sign_settings
@@ -273,10 +272,10 @@ def test_every_route_is_in_openapi_and_docs_page() -> None:
 
 
 def test_every_request_body_has_valid_example() -> None:
-    shapes = {route.handler.__name__: route.body for route in ROUTES if route.body is not None}
-    assert shapes.keys() == BODIES.keys()
-    for name, shape in shapes.items():
-        decode(encode(BODIES[name]), shape)
+    routes = [route for route in ROUTES if route.body is not None]
+    assert {route.handler.__name__ for route in routes if route.example is None} == BODIES.keys()
+    for route in routes:
+        decode(encode(get_example_body(route)), route.body)
 
 
 async def test_integer_field_accepts_integral_float(tmp_path: Path) -> None:

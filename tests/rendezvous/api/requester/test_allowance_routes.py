@@ -13,9 +13,8 @@ import msgspec
 import pytest
 import uuid_utils
 
-from harness.api import HELLO, ApiHarness, Caller, running_api
+from harness.api import HELLO, ROUTES, ApiHarness, Caller, running_api
 from rendezvous.api.requester.schedules import start_run
-from rendezvous.api.routes import ROUTES
 from rendezvous.ledger.models.admin_ops import SetAllowance
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.outlinks import Outlinks
@@ -128,9 +127,9 @@ class Spender:
         ledger = self.api.server.ledger
         for key in "abcdefghij":
             run = await ledger.read(lambda reader: reader.manual_run(1))
-            await start_run(ledger, run, paid=True, by_hand=key)
+            await start_run(ledger, self.api.server.families, run, paid=True, by_hand=key)
             for next_part in await ledger.read(lambda reader: reader.due_runs(ledger.now())):
-                await start_run(ledger, next_part, paid=True)
+                await start_run(ledger, self.api.server.families, next_part, paid=True)
 
     async def import_queue(self) -> None:
         for _ in range(10):

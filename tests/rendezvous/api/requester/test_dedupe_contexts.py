@@ -7,6 +7,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from harness.api import running_api
+from harness.families import build_families
 from rendezvous.api.requester.submit import prepare
 from rendezvous.ledger.models.ops import Submit
 from swarm.wire import NewTask, Requires
@@ -25,7 +26,7 @@ async def test_each_context_is_a_task_of_its_own(tmp_path: Path) -> None:
 
 async def test_key_of_an_earlier_release_matches_only_its_own_context(tmp_path: Path) -> None:
     job = "00000000-0000-7000-8000-000000000001"
-    stored = replace(prepare(TASK, job=job), requires=EU)
+    stored = replace(prepare(TASK, build_families(), job=job), requires=EU)
     async with running_api(tmp_path) as api:
         await api.server.ledger.call(Submit(owner="operator", job=job, job_named=False, name=None, tasks=(stored,)))
         tasks = [replace(TASK, requires=EU), replace(TASK, requires=US)]

@@ -27,8 +27,8 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.services.postgres import Postgres
 from harness.services.seaweedfs import BUCKET, aws_environment, running_seaweedfs
 from harness.tied import tied
-from rendezvous.api.requester.outputs import check_output, prepare_output
 from rendezvous.apps.crawler.ledger.run_reader import RunReader
+from rendezvous.apps.crawler.outputs import check_output, prepare_output
 from rendezvous.directory import open_directory
 from rendezvous.ledger.policy.outputs import parse_allowed_output
 from swarm.cli.crawling.export_process import export

@@ -13,6 +13,7 @@ import pytest
 
 from harness.api import ApiHarness, Worker, running_api
 from rendezvous.apps.crawler.refetches import cross_check
+from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.apps.crawler.spot_checks import MAX_CHECK_S, rows_of
 from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.policy.spot_checks import MAX_FAILED_CHECKS, MAX_FETCHES, PROVEN_AFTER, REFETCH_UNTIL
@@ -109,7 +110,7 @@ async def test_fabricated_row_is_rejected_and_task_is_reassigned(tmp_path: Path)
         }
 
         (grant,) = await take(api, bob)
-        api.server.checks._chance = lambda: 1.0
+        api.server.apps.get(CrawlerServices).checks._chance = lambda: 1.0
         assert (await report(api, bob, grant, [RIGHT]))["status"] == "completed"
         events = (await api.operator.get(f"/v1/tasks/{task}/events")).data["items"]
         assert [(item["move"], item["reason"]) for item in events if "reason" in item] == [("released", "refuted")]
@@ -131,7 +132,9 @@ async def test_checks_beyond_time_budget_are_deferred(tmp_path: Path) -> None:
         await submit(api, 3)
         alice = await scraper(api, "alice")
         results = [await result(api, alice, grant, [RIGHT]) for grant in await take(api, alice, 3)]
-        api.server.checks._clock = itertools.count(step=MAX_CHECK_S / 2).__next__  # simulates slow checks
+        api.server.apps.get(CrawlerServices).checks._clock = itertools.count(
+            step=MAX_CHECK_S / 2
+        ).__next__  # simulates slow checks
         outcomes = (await alice.poll(done=results))["outcomes"]
         assert [item.get("status") for item in outcomes] == ["completed", "completed", None]
         assert outcomes[-1]["error"]["code"] == "rate_limited"
@@ -183,12 +186,12 @@ async def test_failed_sample_casts_doubt_on_the_unchecked_pages(tmp_path: Path, 
     async with running_api(tmp_path, ledger=database) as api:
         tasks = await submit(api, PROVEN_AFTER + 4, acceptance=None)
         mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
-        api.server.checks._chance = lambda: 0.99
+        api.server.apps.get(CrawlerServices).checks._chance = lambda: 0.99
         for _ in range(PROVEN_AFTER + 1):
             await fetch(api, mallory)
         assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["status"] == "completed"
 
-        api.server.checks._chance = iter([0.99, 0.0, 0.0, 0.0]).__next__
+        api.server.apps.get(CrawlerServices).checks._chance = iter([0.99, 0.0, 0.0, 0.0]).__next__
         done = [await result(api, mallory, grant, [WRONG]) for grant in await take(api, mallory, 2)]
         outcomes = (await mallory.poll(done=done))["outcomes"]
         assert [outcome["error"]["code"] for outcome in outcomes] == ["result_refuted"] * 2
@@ -201,7 +204,7 @@ async def test_failed_sample_casts_doubt_on_the_pages_before_a_restart(tmp_path:
         tasks = await submit(api, 2, acceptance=None)
         mallory, alice = await scraper(api, "mallory"), await scraper(api, "alice")
         await fetch(api, mallory)
-        api.server.checks._records.clear()  # only the root's memory has these
+        api.server.apps.get(CrawlerServices).checks._records.clear()  # only the root's memory has these
         assert (await report(api, mallory, *await take(api, mallory), [WRONG]))["error"]["code"] == "result_refuted"
         assert await fetch(api, alice) == "completed"
         assert await list_gaps(api, tasks[0]) == [("unchecked_rows", 1)]
@@ -211,7 +214,7 @@ async def test_restarted_worker_is_checked_like_a_new_one(tmp_path: Path) -> Non
     async with running_api(tmp_path) as api:
         await submit(api, PROVEN_AFTER + 2, acceptance=None)
         mallory = await scraper(api, "mallory")
-        api.server.checks._chance = lambda: 0.99
+        api.server.apps.get(CrawlerServices).checks._chance = lambda: 0.99
         for _ in range(PROVEN_AFTER + 1):
             await fetch(api, mallory)
         mallory.boot = "edited-parser"
@@ -329,7 +332,7 @@ async def test_a_claim_of_another_version_does_not_deliver_wrong_rows(
 async def test_another_version_is_checked_outside_the_sample(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         (task,) = await submit(api, spec={"extract": {"price": ".price::text"}})
-        api.server.checks._chance = lambda: 1.0
+        api.server.apps.get(CrawlerServices).checks._chance = lambda: 1.0
         assert (await report_as(api, await scraper(api, "alice"), "1", {"price": "EUR"}))["status"] == "completed"
         assert await read_rows(api, task) == [{"price": "EUR 3.50"}]
         assert not any((await passed_checks(api)).values())
@@ -400,7 +403,7 @@ async def test_proven_worker_is_checked_less_often(tmp_path: Path) -> None:
     async with running_api(tmp_path) as api:
         await submit(api, REFETCH_UNTIL + 1)
         alice = await scraper(api, "alice")
-        api.server.checks._chance = lambda: 0.95
+        api.server.apps.get(CrawlerServices).checks._chance = lambda: 0.95
         for _ in range(REFETCH_UNTIL):
             (grant,) = await take(api, alice)
             assert (await report(api, alice, grant, [RIGHT]))["status"] == "completed"

@@ -14,6 +14,7 @@ import uuid_utils
 
 from harness.api import ApiHarness, running_api
 from harness.empty_ledger import write_empty_ledger
+from harness.families import build_families
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts.board import Alerts
 from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
@@ -134,7 +135,7 @@ class Clock:
 async def root(location: str, clock: Clock) -> AsyncIterator[tuple[Ledger, Scheduler]]:
     """Open a ledger with a scheduler that the test drives."""
     async with open_ledger(location, hooks=LEDGER_HOOKS, clock=clock) as ledger:
-        yield ledger, Scheduler(ledger, Alerts(wall=clock), asyncio.Event(), paid=False)
+        yield ledger, Scheduler(ledger, build_families(ledger), Alerts(wall=clock), asyncio.Event(), paid=False)
 
 
 async def add(ledger: Ledger, name: str, submission: Submission | None = None) -> None:
@@ -188,7 +189,7 @@ async def test_scheduled_crawl_keeps_since_last(single_root: tuple[Ledger, Sched
 async def test_failed_start_raises_alert_until_a_run_starts(single_root: tuple[Ledger, Scheduler, Clock]) -> None:
     ledger, _, clock = single_root
     alerts = Alerts(wall=clock)
-    scheduler = Scheduler(ledger, alerts, asyncio.Event(), paid=False)
+    scheduler = Scheduler(ledger, build_families(ledger), alerts, asyncio.Event(), paid=False)
     await add(ledger, "hourly")
     await ledger.call(Revoke(owner="carol", who="operator", why="gone"))
     clock.now += HOUR_S
@@ -210,7 +211,7 @@ async def test_stored_paid_crawl_without_a_limit_raises_alert(single_root: tuple
     await add(ledger, "shop", Submission(tasks=(page,), crawl=CrawlRules(start=PAGE.urls)))
     clock.now += HOUR_S
 
-    await Scheduler(ledger, alerts, asyncio.Event(), paid=True).start_due()
+    await Scheduler(ledger, build_families(ledger), alerts, asyncio.Event(), paid=True).start_due()
 
     (alert,) = alerts.active
     assert "swarm schedule change shop crawl" in alert.message

@@ -2,6 +2,7 @@
 
 from harness.api import running_api
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.apps.crawler.services import CrawlerServices
 from swarm.ipfs.cid import raw_cid
 from tests.rendezvous.dashboard.test_stored_rows import complete_task
 
@@ -13,7 +14,8 @@ async def submit(stage):
 
 async def read_codes(stage, job):
     view = await stage.server.ledger.read(lambda reader: reader.job(job))
-    return [finding.code for finding in (await stage.server.reports.get(view, wait_s=TEST_TIMEOUT_S)).findings]
+    reports = stage.server.apps.get(CrawlerServices).reports
+    return [finding.code for finding in (await reports.get(view, wait_s=TEST_TIMEOUT_S)).findings]
 
 
 async def test_a_retried_task_that_fails_for_another_reason_changes_the_report(tmp_path):

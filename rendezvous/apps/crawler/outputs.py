@@ -6,7 +6,6 @@ import os
 import re
 from collections.abc import Sequence
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Final
 
 import msgspec
@@ -17,15 +16,6 @@ from swarm.protocol.deliveries import ScheduleOutput, expand_placeholders
 
 #: An unqualified name keeps a requester in the operator's default schema, and out of the system catalogues.
 _TABLE: Final = re.compile(r"(?!pg_|sqlite_)[a-z_][a-z0-9_]*", re.IGNORECASE | re.ASCII)
-
-
-def check_allowed_outputs(allowed: Sequence[AllowedOutput], *, data: Path) -> None:
-    """Raise ``ConfigurationError`` if requesters could write to the root's data directory."""
-    for entry in allowed:
-        if entry.is_directory and data.resolve().is_relative_to(os.path.realpath(entry.base_directory)):
-            raise ConfigurationError(
-                f"--allow-output {entry.name} contains the root's data directory", hint="allow a separate directory"
-            )
 
 
 def check_output(allowed: Sequence[AllowedOutput], output: ScheduleOutput, *, owner: str) -> None:
