@@ -14,7 +14,7 @@ from sqlalchemy import text
 from sqlalchemy.engine import Engine
 
 from harness.empty_ledger import write_empty_ledger
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.models.base import WorkerRef

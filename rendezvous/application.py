@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any
 
+from rendezvous.ledger.hooks import LedgerHooks
+
 if TYPE_CHECKING:
     from rendezvous.api.http.request import Route
     from rendezvous.api.resources import ApiServer
@@ -16,6 +18,9 @@ class RootApplication:
 
     Commands that only open the ledger use it too, so a subclass imports its endpoints and services inside its methods.
     """
+
+    #: The application's part in the ledger's transactions.
+    ledger_hooks: LedgerHooks = LedgerHooks()
 
     def list_routes(self) -> Sequence[Route]:
         """Return the application's endpoints."""

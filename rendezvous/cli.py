@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import attrs
@@ -26,10 +26,13 @@ import click
 
 from rendezvous.commands.base import (
     ENV_PREFIX,
+    Overrides,
     apply,
     check_owner_name,
     duration_of,
     find_data_directory,
+    get_applications,
+    get_overrides,
     options,
     print_text,
     read_ledger,
@@ -62,13 +65,6 @@ EXIT_LOCKED: Final = 6
 EXIT_ERROR: Final = 1
 
 
-class _Overrides(NamedTuple):
-    """What the caller of ``run`` has changed about the root that it starts."""
-
-    recovery_waits: RecoveryWaits | None = None
-    applications: Sequence[RootApplication] | None = None
-
-
 def main(*, recovery_waits: RecoveryWaits | None = None, applications: Sequence[RootApplication] | None = None) -> None:
     """Run ``swarm-root`` as a console script."""
     configure_process()
@@ -92,7 +88,7 @@ def run(
         The exit code: 0 on success, 2 for a usage or configuration error, 3 if a service is unreachable, 6 if the data
             directory is locked, and 1 for other errors.
     """
-    overrides = _Overrides(recovery_waits, applications)
+    overrides = Overrides(recovery_waits, applications)
     return run_program(
         cli, arguments, program="swarm-root", explain=lambda exc: (exc.hint, _exit_code(exc)), obj=overrides
     )
@@ -207,17 +203,12 @@ def run_root(settings: RootSettings, share: bool = False) -> None:
     else:
         configure(level=settings.log_level)
     add_location_to_log(settings)
-    waits, applications = click.get_current_context().ensure_object(_Overrides)
-    if waits is not None:
+    if waits := get_overrides().recovery_waits:
         settings = attrs.evolve(settings, recovery_waits=waits)
-    if applications is None:
-        from rendezvous.apps.table import APPLICATIONS
-
-        applications = APPLICATIONS
     sys.setswitchinterval(SWITCH_INTERVAL_S)
     with asyncio.Runner(loop_factory=_uvloop_factory()) as runner:
         try:
-            runner.run(_run(settings, applications, display))
+            runner.run(_run(settings, get_applications(), display))
         except SwarmError as exc:
             exc.hint = exc.hint and add_location(settings, exc.hint)
             raise

@@ -39,7 +39,6 @@ from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.tls import create_tls_context
 from rendezvous.application import RootApplication
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
 from rendezvous.fleet.registry import RESERVED_S, Fleet
@@ -337,7 +336,7 @@ async def _open_ledger(stack: contextlib.AsyncExitStack, start: _StartUp) -> Led
         open_ledger(
             start.ledger_location,
             _ledger_settings(start.settings, start.signer, start.directory),
-            hooks=LEDGER_HOOKS,
+            hooks=[application.ledger_hooks for application in start.applications],
             shared_limiter=rate_limiter,
             checks_nonce=start.signer is not None,
             data=start.directory.path,

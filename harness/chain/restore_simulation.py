@@ -28,7 +28,7 @@ from harness.chain.simulation import ETHER, MAX_RECOVERY_STEPS, REWARDS, ROOT, S
 from harness.ledger import check_consistency, new_task
 from rendezvous.api.dispatch.vouchers import Vouchers
 from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.chain.recovery import EventImporter, NonceChecker
 from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.commands.channel import payout_of

@@ -7,3 +7,4 @@ from rendezvous.apps.crawler.application import CrawlerApplication
 from rendezvous.apps.functions.application import FunctionsApplication
 
 APPLICATIONS: Final[tuple[RootApplication, ...]] = (FunctionsApplication(), CrawlerApplication())
+LEDGER_HOOKS: Final = tuple(application.ledger_hooks for application in APPLICATIONS)

@@ -10,9 +10,9 @@ import functools
 import os
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import attrs
 import click
@@ -26,10 +26,13 @@ from swarm.system.process.settings import ENVIRONMENT_PREFIX, declared, duration
 from swarm.system.text.terminal import fit
 
 if TYPE_CHECKING:
+    from rendezvous.application import RootApplication
     from rendezvous.directory import RootDirectory
     from rendezvous.ledger.db.engine import LedgerEngine
+    from rendezvous.ledger.hooks import LedgerHooks
     from rendezvous.ledger.models.ops import Op
     from rendezvous.ledger.money.reader import MoneyReader
+    from rendezvous.ledger.policy.recovery import RecoveryWaits
     from rendezvous.ledger.reader import LedgerReader
     from swarm.eth.chain_reader import ChainReader
     from swarm.model import Address
@@ -37,6 +40,34 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ENV_PREFIX: Final = f"{ENVIRONMENT_PREFIX}ROOT_"
+
+
+class Overrides(NamedTuple):
+    """The defaults that the caller of ``rendezvous.cli.run`` has replaced."""
+
+    recovery_waits: RecoveryWaits | None = None
+    applications: Sequence[RootApplication] | None = None
+
+
+def get_overrides() -> Overrides:
+    context = click.get_current_context(silent=True)
+    if context is None:
+        return Overrides()
+    return context.find_object(Overrides) or Overrides()
+
+
+def get_applications() -> Sequence[RootApplication]:
+    """Return the applications that the caller has passed, or else those of the table."""
+    applications = get_overrides().applications
+    if applications is not None:
+        return applications
+    from rendezvous.apps.table import APPLICATIONS
+
+    return APPLICATIONS
+
+
+def _list_ledger_hooks() -> list[LedgerHooks]:
+    return [application.ledger_hooks for application in get_applications()]
 
 
 def options(*only: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -196,11 +227,10 @@ def open_ledger_engine(settings: RootSettings, *, migrates: bool = True) -> Iter
 
 def read_ledger(settings: RootSettings, query: Callable[[LedgerReader], T]) -> T:
     """Run a query on the ledger."""
-    from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
     from rendezvous.ledger.reader import LedgerReader
 
     with open_ledger_engine(settings) as engine:
-        return query(LedgerReader(engine, hooks=LEDGER_HOOKS))
+        return query(LedgerReader(engine, hooks=_list_ledger_hooks()))
 
 
 def check_owner_name(name: str) -> None:
@@ -229,13 +259,12 @@ def apply(settings: RootSettings, *ops: Op) -> Any:
     Raises:
         ConfigurationError: An operation was rejected, or a restore has replaced the data directory.
     """
-    from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
     from rendezvous.directory import check_not_replaced
     from rendezvous.ledger.core import LedgerCore
 
     check_not_replaced(settings.data)
     with open_ledger_engine(settings) as engine:
-        core = LedgerCore(engine, hooks=LEDGER_HOOKS)
+        core = LedgerCore(engine, hooks=_list_ledger_hooks())
         try:
             results = core.apply(ops, now=time.time()).results
         finally:

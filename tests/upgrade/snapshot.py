@@ -12,7 +12,7 @@ import attrs
 import msgspec
 from sqlalchemy import text
 
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader

@@ -71,7 +71,7 @@ from rendezvous.policy.pauses import Scope
 from swarm.blocks import BlockStore
 from swarm.content.cid import raw_cid
 
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.directory import open_directory
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.settings import LedgerSettings

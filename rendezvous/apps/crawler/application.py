@@ -6,6 +6,7 @@ from collections.abc import Coroutine, Sequence
 from typing import TYPE_CHECKING, Any
 
 from rendezvous.application import RootApplication
+from rendezvous.apps.crawler.ledger.hooks import CrawlerHooks
 
 if TYPE_CHECKING:
     from rendezvous.api.http.request import Route
@@ -15,6 +16,8 @@ if TYPE_CHECKING:
 
 class CrawlerApplication(RootApplication):
     """Crawls, robots.txt, logins, the checks of extracted rows, and the outputs of schedules."""
+
+    ledger_hooks = CrawlerHooks()
 
     def list_routes(self) -> Sequence[Route]:
         from rendezvous.apps.crawler.api.routes import ROUTES

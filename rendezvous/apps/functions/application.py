@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rendezvous.application import RootApplication
+from rendezvous.apps.functions.ledger.hooks import FunctionHooks
 
 if TYPE_CHECKING:
     from rendezvous.api.http.request import Route
@@ -14,6 +15,8 @@ if TYPE_CHECKING:
 
 class FunctionsApplication(RootApplication):
     """Function calls, their output, and the permission to send code."""
+
+    ledger_hooks = FunctionHooks()
 
     def list_routes(self) -> Sequence[Route]:
         from rendezvous.apps.functions.api.routes import ROUTES

@@ -15,7 +15,7 @@ import pytest_asyncio
 from harness.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, Block, FakeChain, signer_of
 from harness.chain.pay_world import ALICE, REWARD, WorldLedger
 from harness.ledger import World
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.chain.reconcile import AUDIT_OVERDUE_S, ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.ledger import Ledger, open_ledger

@@ -21,7 +21,7 @@ from harness.chain.pay_world import ALICE, REWARD, PayWorld, assert_reconciled
 from harness.ledger import NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.hardhat import Chain, Hardhat
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.chain import escrow
 from rendezvous.chain.keys import LocalSigner, open_signer
 from rendezvous.chain.reconcile import ChainSettings, Reconciler, open_reconciler

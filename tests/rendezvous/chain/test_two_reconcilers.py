@@ -12,7 +12,7 @@ from harness.chain.fake_chain import CHAIN_ID, CONTRACT, FakeChain, address_of, 
 from harness.chain.pay_world import ALICE, REWARD
 from harness.ledger import NOOP, new_task
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
 from rendezvous.ledger.cluster.roles import LeaderRole

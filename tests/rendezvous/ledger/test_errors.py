@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, check_consistency, new_task
 from harness.services.postgres import Postgres
 from harness.tied import tied
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed

@@ -15,7 +15,7 @@ from structlog.testing import capture_logs
 
 from harness.ledger import ALICE, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger import admin
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.ledger import Ledger, open_ledger

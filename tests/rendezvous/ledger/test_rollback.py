@@ -9,7 +9,7 @@ import attrs
 import pytest
 
 from harness.ledger import ALICE, BOB, FAST, World, check_consistency, new_task
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.migrate import copy_sqlite

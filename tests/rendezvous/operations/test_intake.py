@@ -22,7 +22,7 @@ from harness.preloaded import run
 from harness.services.redis_server import RedisServer, running_redis
 from rendezvous.alerts.watch import INTAKE_DEAD, INTAKE_STALLED
 from rendezvous.api.metrics import Metrics
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.state.storage_limits import SetStorageLimit

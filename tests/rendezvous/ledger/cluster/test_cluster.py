@@ -17,7 +17,7 @@ from structlog.testing import capture_logs
 from harness.ledger import ALICE, BOB, CID, FAST, NOOP, World, new_task
 from harness.patience import TEST_TIMEOUT_S
 from harness.services.postgres import Postgres, postgres_cluster
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.registry import live_roots
 from rendezvous.ledger.cluster.roles import LeaderRole, RootInfo, SingleRoot

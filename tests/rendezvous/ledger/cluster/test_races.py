@@ -15,7 +15,7 @@ import uuid_utils
 from sqlalchemy import text
 
 from harness.ledger import ALICE, BOB, CAROL, CID, START, World, check_consistency, facts, new_task
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.models.admin_ops import (
     Admit,

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 from harness.ledger import ALICE, FAST, World, check_consistency, new_task
 from rendezvous.alerts.board import Alerts
 from rendezvous.alerts.clock import ALERT_S, check_clock
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.cluster import stored_times
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.timekeeper import (

@@ -27,7 +27,7 @@ from harness.services.postgres import Postgres, find_binary, postgres_cluster, r
 from harness.tied import tied
 from rendezvous.alerts import watch
 from rendezvous.api.dispatch.vouchers import Vouchers
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.cli import run
 from rendezvous.ledger.db.engine import open_engine, open_reading_engine
 from rendezvous.ledger.db.errors import name_of

@@ -15,7 +15,7 @@ from sqlalchemy.engine import Engine
 import rendezvous.ledger
 from harness.ledger import ALICE, BOB, FAST, NOOP, World, new_task
 from harness.services.postgres import Postgres
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.errors import StatementFailed

@@ -14,7 +14,7 @@ from harness.api import running_api
 from harness.free_port import free_port
 from harness.ledger import ALICE, BOB, NOOP, World, new_task
 from harness.services.redis_server import RedisServer, running_redis
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.core import LedgerCore
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.ops import ProcessPoll, Submit

@@ -17,7 +17,7 @@ from harness.empty_ledger import write_empty_ledger
 from harness.families import build_families
 from harness.patience import TEST_TIMEOUT_S
 from rendezvous.alerts.board import Alerts
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.jobs.schedules import AddSchedule
 from rendezvous.ledger.ledger import Ledger, open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey, Revoke

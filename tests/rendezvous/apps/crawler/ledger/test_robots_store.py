@@ -6,7 +6,7 @@ from harness.ledger import ALICE
 from harness.sites import open_site, reply
 from rendezvous.apps.crawler.ledger.robots import RETENTION_S, RobotsReader
 from rendezvous.apps.crawler.robots.store import RobotsStore
-from rendezvous.apps.ledger_hooks import LEDGER_HOOKS
+from rendezvous.apps.table import LEDGER_HOOKS
 from rendezvous.ledger.ledger import open_ledger
 from tests.rendezvous.apps.crawler.robots.test_cache import DAY_S, RULES, Clock, cache, rules_of
 
