@@ -143,11 +143,13 @@ class Dashboard:
 
     async def _call_handler(self, route: PageRoute, page_request: PageRequest) -> Page | Redirect | web.StreamResponse:
         """Call a route's handler, converting rejections and exceptions to error pages."""
+        from rendezvous.dashboard.handlers import find_handler  # the pages are slow to import
+
         if unstorable := check_storable([*page_request.http.match_info.values(), *page_request.http.query.values()]):
             return _error_page(Refusal(RefusalCode.UNSTORABLE_TEXT, f"invalid URL: {unstorable}"))
         reply: Reply
         try:
-            reply = await route.handler(self._server, page_request)
+            reply = await find_handler(route)(self._server, page_request)
         except SwarmError as exc:
             refusal = refusal_of(exc)
             reply = self._internal_error(page_request.http) if refusal is None else refusal

@@ -97,6 +97,7 @@ class PageRoute:
     """An entry in the dashboard's route table.
 
     Args:
+        handler: If None, it is looked up in ``handlers``.
         live: Whether the page refreshes itself. If so, the handler must return a ``Page`` or a ``Refusal``.
         tab: The label in the navigation bar, if the page is listed there.
         is_paid: Whether the tab appears only in swarms that pay or have paid.
@@ -104,7 +105,7 @@ class PageRoute:
     """
 
     path: str
-    handler: Handler
+    handler: Handler | None = None
     method: str = "GET"
     live: bool = False
     tab: str | None = None
