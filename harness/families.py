@@ -14,7 +14,6 @@ from rendezvous.apps.crawler.spot_checks import SpotChecks
 from rendezvous.apps.functions.family import CallFamily, CallSampler
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.policy.families import CALL, PAGE, FamilyRules
-from rendezvous.wiring import fits
 
 
 class _Services(ApplicationServices):
@@ -28,7 +27,7 @@ class _Services(ApplicationServices):
 def build_families(ledger: Any = None, store: Any = None, fleet: Fleet | None = None) -> Families:
     """Return the steps for pages and calls, without robots.txt, the field guard or uploaded inputs."""
     if fleet is None:
-        fleet = Fleet(clock=time.monotonic, fits=fits)
+        fleet = Fleet(clock=time.monotonic)
     pages = PageFamily(ledger, store, SpotChecks(ledger, store, Metrics(), fleet))
     calls = CallFamily(ledger, None, CallSampler(ledger, store, fleet))
     return Families(ledger, [_Services({PAGE: pages, CALL: calls})])

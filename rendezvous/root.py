@@ -41,7 +41,8 @@ from rendezvous.api.tls import create_tls_context
 from rendezvous.application import RootApplication
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
-from rendezvous.fleet.registry import RESERVED_S, Fleet
+from rendezvous.fleet.pending_offers import RESERVED_S
+from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.db.engine import is_shared
 from rendezvous.ledger.disk import find_disk
 from rendezvous.ledger.ledger import Ledger, open_ledger

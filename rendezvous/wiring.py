@@ -48,10 +48,8 @@ from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.ledger.cluster.roles import HEARTBEAT_INTERVAL_S, LeaderRole, RootInfo, SingleRoot
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.admin_ops import PutKey
-from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus, SeenWorker
+from rendezvous.ledger.models.ops import LedgerEvent, SaveWorkerStatus
 from rendezvous.ledger.policy.alarms import AlarmRules
-from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_capabilities
 from rendezvous.ledger.trust import PutTrustedInvite, ReleaseUntrusted
 from rendezvous.settings import RootSettings
 from rendezvous.store.inputs import InputStore
@@ -59,7 +57,7 @@ from rendezvous.store.port import Inline, RootStore
 from swarm.errors import SwarmError
 from swarm.model import Role
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, format_join_link
-from swarm.wire import EthereumSettings, PeerSettings, Requires
+from swarm.wire import EthereumSettings, PeerSettings
 from swarm.wire.components import Components
 
 if TYPE_CHECKING:
@@ -154,13 +152,7 @@ async def build_server(
     metrics = Metrics()
     rng = random.Random()  # noqa: S311 -- only spreads out wake-ups
 
-    async def recall(ref: WorkerRef) -> SeenWorker | None:
-        return await ledger.read(lambda reader: reader.worker(ref))
-
-    async def recall_peer_id(ref: WorkerRef) -> str | None:
-        return await ledger.read(lambda reader: reader.worker_peer_id(ref), brief=True)
-
-    fleet = Fleet(clock=time.monotonic, fits=fits, recall=recall, recall_peer_id=recall_peer_id)
+    fleet = Fleet(clock=time.monotonic, ledger=ledger)
     ledger.is_cut_off = fleet.is_silent
     await ledger.call(ReleaseUntrusted())
     fleet.set_trusted(await ledger.read(lambda reader: reader.trusted_addresses()))
@@ -283,11 +275,6 @@ async def _create_vouchers(
     payees = [channel.payee for channel in await read_money(ledger, MoneyReader.all_channels, signer.address)]
     was_restored = ledger.era > 0
     return Vouchers(ledger, signer, ethereum, payees=payees, was_restored=was_restored)
-
-
-def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
-    """Return whether a worker meets a task's requirements, ignoring rules that depend on its host, owner or history."""
-    return check_capabilities(Requirements(tier="", kind=kind, requires=requires), facts) is None
 
 
 @contextlib.contextmanager

@@ -27,7 +27,8 @@ from rendezvous.api.dispatch.waker import RETRY_S, ROUND_S, Assigner, Waker
 from rendezvous.api.http.envelope import error_body
 from rendezvous.api.metrics import Metrics
 from rendezvous.errors import refusal_of
-from rendezvous.fleet.registry import RESERVED_S, Fleet
+from rendezvous.fleet.pending_offers import RESERVED_S
+from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.cluster.clock import LedgerClock
 from rendezvous.ledger.cluster.event_delivery import EventDelivery
 from rendezvous.ledger.ledger import STALL_S, TICK_S
@@ -36,7 +37,7 @@ from rendezvous.ledger.models.ops import LedgerEvent, NoteElsewhere, Op, Probe, 
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.state.live_workers import LIVE_S
 from rendezvous.peer.announce import Announcer
-from rendezvous.wiring import SAVE_INTERVAL_S, fits
+from rendezvous.wiring import SAVE_INTERVAL_S
 from swarm.errors import LedgerUnavailable, SwarmError
 from swarm.model import Address, Refusal
 from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
@@ -214,7 +215,7 @@ class Root:
         core: Any = self.world.core
         self._commit = core._connection.commit
         core._connection.commit = self._commit_or_fail
-        self.fleet = Fleet(clock=lambda: self._timeline.now, fits=fits)
+        self.fleet = Fleet(clock=lambda: self._timeline.now)
         self.fleet.load(reader.workers())
         self._metrics = Metrics()
         ledger: Any = _Ledger(self)

@@ -9,10 +9,10 @@ import msgspec
 
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
-from rendezvous.ledger.policy.eligibility import WorkerFacts
+from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_capabilities, check_sender
 from swarm.model import Address, RefusalCode, TaskId
 from swarm.protocol.poll import GrantPush, PollRequest, Stats
-from swarm.wire import Hello, Response, encode
+from swarm.wire import Hello, Requires, Response, encode
 from swarm.wire.network import Arrivals, Peers, Transports
 from swarm.wire.preparations import INSTALLING, Preparation
 from swarm.wire.workers import UNPAID, Stall
@@ -158,6 +158,16 @@ class Worker:
     def is_refused(self) -> bool:
         """True if the root did not admit its version when it last connected."""
         return self.stall is not None and self.stall.code == RefusalCode.VERSION_UNSUPPORTED
+
+    def fits(self, kind: str, requires: Requires) -> bool:
+        """Return whether it meets a task's requirements, ignoring rules that depend on a host, an owner or history."""
+        return check_capabilities(Requirements(tier="", kind=kind, requires=requires), self.facts) is None
+
+    def can_run(self, kind: str, requires: Requires, owner: str | None) -> bool:
+        return self.fits(kind, requires) and check_sender(kind, owner, self.facts) is None
+
+    def set_free(self, free: int) -> None:
+        self.free = max(0, free)
 
     def record_network(self, poll: PollRequest) -> None:
         """Apply the changes that a poll reports. Call this before updating ``boot``."""

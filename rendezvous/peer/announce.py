@@ -18,6 +18,7 @@ from typing import Final
 
 import attrs
 
+from rendezvous.fleet import matching
 from rendezvous.fleet.registry import Fleet
 from rendezvous.ledger.models.ops import LedgerEvent
 from swarm.model import Status, TaskId
@@ -189,7 +190,7 @@ class Announcer:
         )
 
     def _is_batching(self) -> bool:
-        return self._burst >= MAX_BURST_MESSAGES and not self._fleet.anyone_needs_offers()
+        return self._burst >= MAX_BURST_MESSAGES and not matching.anyone_needs_offers(self._fleet)
 
     def _interval_s(self) -> float:
         if not self._is_batching():
@@ -204,7 +205,7 @@ class Announcer:
             return
         group: _OfferGroup = (event.kind, encode(event.requires), event.code_sender)
         if group not in capacity:
-            slots = self._fleet.free_slots(event.kind, event.requires, owner=event.owner)
+            slots = matching.count_free_slots(self._fleet, event.kind, event.requires, owner=event.owner)
             capacity[group] = OFFERS_PER_SLOT * slots - self._live_counts[group]
             if self._is_batching():  # a backlog would delay later offers
                 capacity[group] = min(capacity[group], MAX_OFFERS_PER_MESSAGE - len(self._offers))

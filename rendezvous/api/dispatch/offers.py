@@ -22,7 +22,9 @@ from typing import Final, Protocol
 
 import msgspec
 
-from rendezvous.fleet.registry import Fleet, PendingOffer
+from rendezvous.fleet import matching
+from rendezvous.fleet.pending_offers import PendingOffer
+from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.timing import MAX_SIMULTANEOUS_CLAIMANTS
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
@@ -79,6 +81,7 @@ class Offers:
         self.announcer: Announcer | None = None
         self._ledger: Final = ledger
         self._fleet: Final = fleet
+        self._pending: Final = fleet.offers.by_task
         self._clock: Final = fleet.clock
         self._rng: Final = rng
         self._notify: Final = notify
@@ -123,7 +126,7 @@ class Offers:
             groups[event.kind, encode(event.requires), event.code_sender].append(event)
         for group in groups.values():
             idle = []
-            for worker in self._fleet.idle(group[0].kind, group[0].requires, owner=group[0].owner):
+            for worker in matching.list_idle(self._fleet, group[0].kind, group[0].requires, owner=group[0].owner):
                 if (rules := worker.facts.filter) is None:
                     idle.append(worker)
                 elif accepted := [event.task for event in group if rules.accepts(event.host, event.reward_wei)]:
@@ -135,7 +138,7 @@ class Offers:
                     continue
                 tasks = tuple(event.task for event in group[index :: len(woken)][: worker.free])
                 if len(idle) >= max(len(group), MAX_SIMULTANEOUS_CLAIMANTS):  # otherwise any free worker may take them
-                    self._fleet.reserve(worker, tasks)
+                    self._fleet.offers.reserve(worker, tasks)
                 self._notify(worker, tasks)
 
     def request(self, *, within_s: float = math.inf) -> None:
@@ -154,7 +157,7 @@ class Offers:
             self._taken.update(event.task for event in closed)
         now = self._clock()
         for event in closed:
-            self._fleet.offers.pop(event.task, None)
+            self._pending.pop(event.task, None)
             self._missed.discard(event.task)
             if event.move is Transition.GRANT and event.host != NO_HOST and event.worker is not None:
                 self._grant_times.append(now)
@@ -164,7 +167,7 @@ class Offers:
     async def round(self) -> float:
         """Follow up unclaimed offers, and make new ones if they are due. Return the delay until the next round."""
         self._follow_up()
-        recipients = {pending.worker for pending in self._fleet.offers.values()}
+        recipients = {pending.worker for pending in self._pending.values()}
         if self._recipients - recipients:  # their tasks may be left over, and they can take more
             self.request()
         self._recipients = recipients
@@ -172,15 +175,15 @@ class Offers:
         if min(self._due_at, recheck_at) <= self._clock():
             await self._make_offers()
             recheck_at = self._find_recheck_time()
-        deadlines = (pending.expires_at for pending in self._fleet.offers.values())
+        deadlines = (pending.expires_at for pending in self._pending.values())
         return max(0.0, min(self._due_at, recheck_at, *deadlines) - self._clock())
 
     def _find_recheck_time(self) -> float:
         """Return when to look for tasks on behalf of workers that never ask: after each poll, and periodically."""
         poll_times = [
             worker.last_poll or 0.0
-            for worker in self._fleet.list_taking_only_offers()
-            if self._can_receive_offers(worker)
+            for worker in self._fleet.workers.values()
+            if worker.takes_only_offers and self._fleet.is_live(worker) and self._can_receive_offers(worker)
         ]
         if not poll_times:
             return math.inf
@@ -219,14 +222,14 @@ class Offers:
 
     async def _plan_next_token(self) -> None:
         """Make more offers when a site gains a token. Its queue cannot signal that while it is open for a claim."""
-        if self._fleet.offers and not self.is_busy:
-            withheld = Counter(pending.offer.host for pending in self._fleet.offers.values())
+        if self._pending and not self.is_busy:
+            withheld = Counter(pending.offer.host for pending in self._pending.values())
             now = self._ledger.now()
             wait_s = await self._ledger.read(lambda reader: reader.find_spare_token_s(withheld, now), brief=True)
             self._due_at = min(self._due_at, self._clock() + wait_s)
 
     async def _choose(self, workers: Sequence[Worker]) -> dict[WorkerRef, list[Offer]]:
-        op = ChooseOffers(workers=tuple(map(_describe, workers)), offered=tuple(self._fleet.offers))
+        op = ChooseOffers(workers=tuple(map(_describe, workers)), offered=tuple(self._pending))
         taken = self._taken = set[TaskId]()
         try:
             chosen = await self._ledger.call(op)
@@ -244,7 +247,7 @@ class Offers:
         expires_at = self._clock() + CLAIM_TIMEOUT_S + _compute_allowance_s(worker)
         direct = []
         for offer in offers:
-            self._fleet.offers[offer.id] = PendingOffer(offer, worker, expires_at=expires_at)
+            self._pending[offer.id] = PendingOffer(offer, worker, expires_at=expires_at)
             if not self._announce(offer, worker):
                 direct.append(offer.id)
         if direct:
@@ -261,11 +264,11 @@ class Offers:
         """Open each overdue offer to any worker that asks. If none does, forget it, so that it is made again."""
         now = self._clock()
         overdue: dict[Worker, list[TaskId]] = {}
-        for task, pending in list(self._fleet.offers.items()):
+        for task, pending in list(self._pending.items()):
             if now < pending.expires_at:
                 continue
             if pending.is_open:
-                del self._fleet.offers[task]
+                del self._pending[task]
                 continue
             pending.is_open = True
             pending.expires_at = now + NOTICE_TIMEOUT_S + _compute_allowance_s(pending.worker)

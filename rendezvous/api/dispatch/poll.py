@@ -259,7 +259,7 @@ class PollHandler:
             await self._ledger.call(SaveWorkerStatus(seen=self._fleet.take_unsaved()))
         if poll.voucher is not None and self._vouchers is not None:
             await self._vouchers.adopt(worker.payout, poll.voucher)  # before new earnings are added
-        withheld = self._fleet.find_withheld(worker)
+        withheld = self._fleet.offers.find_withheld(worker)
         result: PollResult = await self._ledger.call(
             ProcessPoll(
                 worker=worker.ref,
@@ -279,7 +279,7 @@ class PollHandler:
                 # An earlier offer to everyone may since have been replaced by one to another worker.
                 offers=tuple(filterfalse(withheld.__contains__, poll.offers))[: poll.free],
                 want=self._limit_want(worker, poll),
-                reserved=self._fleet.reserved(exclude=worker) if poll.want else (),
+                reserved=self._fleet.offers.reserved(exclude=worker) if poll.want else (),
                 room=poll.free,
                 withheld=tuple(withheld),
             )
@@ -309,7 +309,7 @@ class PollHandler:
         """
         if len(poll.offers) != 1 or poll.held or poll.done:
             return poll.want
-        pending = self._fleet.offers.get(poll.offers[0])
+        pending = self._fleet.offers.by_task.get(poll.offers[0])
         return 0 if pending is not None and pending.worker is worker else poll.want
 
     async def _check_results(self, worker: Worker, poll: PollRequest, received: Received) -> list[DoneItem | Refusal]:
@@ -369,10 +369,11 @@ class PollHandler:
 
     def _update_worker(self, worker: Worker, poll: PollRequest, result: PollResult) -> None:
         """Record whether a worker has free slots after its poll, and whether it is waiting for tasks."""
-        self._fleet.set_free(worker, poll.free - len(result.granted))
-        self._fleet.set_at_limit(worker, result.at_limit)
-        self._fleet.release(grant.task.id for grant in result.granted)
-        self._fleet.close_claimed_offers(worker, poll.offers)
+        worker.set_free(poll.free - len(result.granted))
+        worker.at_limit = result.at_limit
+        self._fleet.has_leftovers |= result.at_limit
+        self._fleet.offers.release(grant.task.id for grant in result.granted)
+        self._fleet.offers.close_claimed(worker, poll.offers)
         if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again
             worker.woken = False
         worker.wants_work = len(result.granted) < min(poll.free, len(poll.offers) + poll.want)

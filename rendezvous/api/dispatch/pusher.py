@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from rendezvous.api.dispatch.poll import grant_of
 from rendezvous.api.families.steps import Families
 from rendezvous.api.metrics import Metrics
+from rendezvous.fleet import matching
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
@@ -54,7 +55,7 @@ class Pusher:
         first = op.tasks[0]
         if not choose_rules(first.kind, first.urls).is_pushed:
             return await self._ledger.call(op)
-        idle = list(self._fleet.idle(first.kind, first.requires, owner=op.owner))
+        idle = matching.list_idle(self._fleet, first.kind, first.requires, owner=op.owner)
         if not self._pushes_to_all:
             idle = [worker for worker in idle if worker.wants_work and worker.takes_unoffered]
         if not idle:
@@ -86,7 +87,7 @@ class Pusher:
             worker, push = recipients[assignment.worker]
             worker.idle_at = None  # if the push is lost, the next poll must reach the ledger
             granted = await self._families.prepare_grants(assignment.granted, worker.facts)
-            self._fleet.set_free(worker, worker.free - len(granted))
+            worker.set_free(worker.free - len(granted))
             worker.pushed_at = self._clock()
             for grant in granted:
                 self._metrics.count("swarm_grants_total", via=grant.via.value)

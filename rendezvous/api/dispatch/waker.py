@@ -21,6 +21,7 @@ import structlog
 from rendezvous.api.dispatch.offers import Offers
 from rendezvous.api.dispatch.pusher import Pusher
 from rendezvous.api.metrics import Metrics
+from rendezvous.fleet import matching
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
 from rendezvous.ledger.ledger import Ledger
@@ -82,7 +83,7 @@ class Waker:
 
     def wake_all(self) -> None:
         """Wake every idle worker, after a change that produces no task event."""
-        for worker in self._fleet.idle():
+        for worker in matching.list_idle(self._fleet):
             self._wake(worker)
 
     def schedule_round(self) -> None:
@@ -112,7 +113,8 @@ class Waker:
             The delay until the next round in seconds, or None to wait until one is requested.
         """
         delay_s = math.inf
-        if self._fleet.any_wants_work() or self._fleet.anyone_needs_offers():
+        wants_work = any(worker.wants_work and worker.session is not None for worker in self._fleet.workers.values())
+        if wants_work or matching.anyone_needs_offers(self._fleet):
             self._pass_on_leftovers()
             delay_s = await self._check_openings()
         delay_s = min(delay_s, await self.offers.round())
@@ -122,7 +124,7 @@ class Waker:
         """Wake other workers if one that is at its limits has left tasks."""
         if self._fleet.has_leftovers:
             self._fleet.has_leftovers = False
-            others = [worker for worker in self._fleet.wanting_work() if not worker.at_limit]
+            others = [worker for worker in matching.list_wanting_work(self._fleet) if not worker.at_limit]
             for worker in self._rng.sample(others, min(len(others), MAX_WAKEUPS_PER_ROUND)):
                 self._wake(worker)
 
@@ -147,7 +149,7 @@ class Waker:
             return _BUSY_ROUND_S if self.offers.is_busy else ROUND_S
         # Under NO_HOST, a job is below its limit again, but few workers may have its function. Those that polled during
         # the read are skipped. They may have taken the tasks, and a poll triggers its own round.
-        for worker in self._fleet.wanting_work(since=started_at):
+        for worker in matching.list_wanting_work(self._fleet, since=started_at):
             self._wake(worker)
         return ROUND_S
 
@@ -181,7 +183,7 @@ class Assigner(Waker):
 
     async def round(self) -> float | None:
         """Assign ready tasks to free slots, and return the delay until the next round."""
-        idle = sorted(self._fleet.idle(), key=lambda worker: worker.pushed_at)
+        idle = sorted(matching.list_idle(self._fleet), key=lambda worker: worker.pushed_at)
         if not idle:
             return None
         assign, recipients = self._pusher.prepare(idle)

@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.alerts.watch import PRIVATE_JOB_WAITS, PRIVATE_RESULTS_EXPOSED
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
+from rendezvous.fleet import matching
 from rendezvous.ledger.policy.privacy import STORE_HINT, TRUST_HINT
 from rendezvous.ledger.reader import LedgerReader
 from swarm.errors import SwarmError
@@ -62,6 +63,6 @@ async def _lacks_trusted_worker(server: ApiServer, job: JobId) -> bool:
     tasks = [task for task in first if task.requires.trusted]
 
     def is_served() -> bool:
-        return all(server.fleet.anyone_fits(task.kind, task.requires, owner=task.owner) for task in tasks)
+        return all(matching.anyone_fits(server.fleet, task.kind, task.requires, owner=task.owner) for task in tasks)
 
     return not (is_served() or (await sync_remote_workers(server) and is_served()))

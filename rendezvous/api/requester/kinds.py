@@ -7,6 +7,7 @@ from typing import Final
 from rendezvous.api.http.request import Call, Query
 from rendezvous.api.operator.workers import sync_remote_workers, sync_trusted_workers
 from rendezvous.api.resources import ApiServer
+from rendezvous.fleet import matching
 from swarm.content.calls import CODE_KIND
 from swarm.wire import MAX_REQUIRED_LABELS, KindSupport, Requires
 from swarm.wire.workers import ONE_CORE
@@ -35,7 +36,7 @@ async def kind_support(server: ApiServer, call: Call) -> KindSupport:
     if requires.trusted:
         await sync_trusted_workers(server)
     senders = await server.ledger.read(lambda reader: reader.list_code_senders(), brief=True)
-    workers = server.fleet.list_eligible(kind, requires, owner=owner)
+    workers = matching.list_eligible(server.fleet, kind, requires, owner=owner)
     cores = [(worker.facts.resources or ONE_CORE).cores for worker in workers]
     named = workers if kind == CODE_KIND and owner in senders else []
     trusted = None

@@ -23,6 +23,7 @@ from rendezvous.api.families.steps import Families
 from rendezvous.api.http.request import Call, Posted, Query
 from rendezvous.api.operator.workers import sync_remote_workers
 from rendezvous.api.resources import ApiServer
+from rendezvous.fleet import matching
 from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
@@ -390,12 +391,12 @@ def _worker_warnings(server: ApiServer, submission: Submission, op: Submit) -> I
         yield "no trusted worker is live; the job will wait until one joins"
         return
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
-        if not server.fleet.anyone_fits(kind, requires, owner=owner):
+        if not matching.anyone_fits(server.fleet, kind, requires, owner=owner):
             yield _describe_missing_worker(server, kind, requires, owner)
 
 
 def _describe_missing_worker(server: ApiServer, kind: str, requires: Requires, owner: str) -> str:
-    if server.fleet.anyone_fits(kind, Requires(), owner=owner):
+    if matching.anyone_fits(server.fleet, kind, Requires(), owner=owner):
         requirements = encode(requires).decode()
         subject = "a call with sent code" if kind == CODE_KIND else f"a {kind} task"
         return f"no live worker meets the requirements of {subject} ({requirements}); it will wait for one"

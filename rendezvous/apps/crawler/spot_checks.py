@@ -229,7 +229,7 @@ class SpotChecks:
     async def _awaits_workers(self, task: CheckedTask, worker: Address, returning: Sequence[Worker]) -> bool:
         """Return whether every worker that could give another opinion on a page is about to reconnect."""
         parties = task.parties | {worker}
-        absent = {other.ref.address for other in returning if self._fleet.fits(other, task.kind, task.requires)}
+        absent = {other.ref.address for other in returning if _can_check(other, task)}
         return bool(absent - parties) and not await self._find_other_workers(task) - parties
 
     async def _sample_page(
@@ -293,7 +293,8 @@ class SpotChecks:
             for worker in self._fleet.live()
             if worker.facts.filter and not worker.facts.filter.accepts(host, task.reward_wei)
         }
-        return self._fleet.addresses_for(task.kind, task.requires, exclude=excluded)
+        others = (worker for worker in self._fleet.live() if worker.ref not in excluded)
+        return {worker.ref.address for worker in others if _can_check(worker, task)}
 
     async def _compare_result(
         self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]
@@ -503,3 +504,7 @@ def find_unexpected_values(reported: Sequence[Mapping[str, Any]], extracted: Seq
 def _format_value(value: Any) -> str:
     text = orjson.dumps(value).decode()
     return text if len(text) <= MAX_QUOTED_CHARACTERS else f"{text[:MAX_QUOTED_CHARACTERS]}…"
+
+
+def _can_check(worker: Worker, task: CheckedTask) -> bool:
+    return not worker.facts.is_off_duty and worker.fits(task.kind, task.requires)

@@ -14,6 +14,7 @@ import pytest
 from harness.api import ApiHarness, running_api
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
+from rendezvous.fleet import matching
 from rendezvous.fleet.load import STUCK_S, WINDOW_S, LoadMeter
 from rendezvous.ledger.models.admin_ops import Pause
 from rendezvous.ledger.models.base import WorkerRef
@@ -88,9 +89,9 @@ async def test_loaded_root_announces_tasks_only_for_workers_that_need_offers(
         await alice.poll(gossip=True, free=8, want=8)
         await (await api.worker("bob")).poll(gossip=True, free=3, want=0)
         await (await api.worker("carol")).poll(gossip=True, free=2, want=2)  # without a session
-        assert api.server.fleet.free_slots("noop", Requires()) == 13
+        assert matching.count_free_slots(api.server.fleet, "noop", Requires()) == 13
         make_loaded(api, monkeypatch)
-        assert api.server.fleet.free_slots("noop", Requires()) == 5
+        assert matching.count_free_slots(api.server.fleet, "noop", Requires()) == 5
 
 
 async def test_overloaded_root_grants_offers_to_a_worker_that_takes_nothing_else(tmp_path: Path) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -17,16 +18,16 @@ from rendezvous.api.http.envelope import STATUS_OF
 from rendezvous.api.http.rate_limit import Limits, RateLimiter, client_address
 from rendezvous.api.http.storable import find_unstorable
 from rendezvous.errors import refusal_of
+from rendezvous.fleet import matching
 from rendezvous.fleet.registry import EVICT_AFTER_S, Fleet
 from rendezvous.fleet.timing import SILENT_S
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import SeenWorker
-from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.state.live_workers import LIVE_S
 from swarm.errors import IpfsUnreachable, LedgerUnavailable, MalformedInput, SwarmError
 from swarm.model import RefusalCode
 from swarm.protocol.signing import verify_settings
-from swarm.wire import Hello, Requires, check_storable, encode
+from swarm.wire import Hello, check_storable, encode
 
 SEED = bytes(range(32))
 
@@ -52,13 +53,9 @@ def publisher(clock: Clock) -> SettingsPublisher:
     return SettingsPublisher(charter, peer=lambda: None, clock=clock)
 
 
-def fits(facts: WorkerFacts, kind: str, requires: Requires) -> bool:
-    return kind in facts.kinds
-
-
 @pytest.fixture
 def fleet(clock: Clock) -> Fleet:
-    return Fleet(clock=clock, fits=fits)
+    return Fleet(clock=clock)
 
 
 # ── codes ─────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -239,7 +236,7 @@ def test_a_worker_is_offline_after_thirty_seconds_of_silence(fleet: Fleet, clock
     worker = fleet.get(join(fleet, "alice"))
     assert worker is not None
     assert fleet.state(worker) == "ready"
-    fleet.set_free(worker, 0)
+    worker.set_free(0)
     assert fleet.state(worker) == "busy"
     clock.now += LIVE_S + 0.1
     assert fleet.state(worker) == "offline"
@@ -258,9 +255,9 @@ def test_idle_lookup_by_kind_excludes_gossip_only_workers(fleet: Fleet) -> None:
     join(fleet, "hears", gossip=True)
     without_gossip = {join(fleet, f"deaf {number}", gossip=False) for number in range(5)}
 
-    assert {worker.ref for worker in fleet.idle("noop")} == without_gossip
-    assert fleet.idle("fetch") == []
-    assert len(fleet.idle()) == 6
+    assert {worker.ref for worker in matching.list_idle(fleet, "noop")} == without_gossip
+    assert matching.list_idle(fleet, "fetch") == []
+    assert len(matching.list_idle(fleet)) == 6
 
 
 def test_simultaneous_silence_indicates_partition(fleet: Fleet, clock: Clock) -> None:
@@ -305,7 +302,7 @@ def test_only_a_free_worker_that_cannot_be_woken_needs_offers(
     for name, value in ({"takes_unoffered": True} | changes).items():
         setattr(worker, name, value)
 
-    assert fleet.anyone_needs_offers() is needs_offers
+    assert matching.anyone_needs_offers(fleet) is needs_offers
 
 
 def test_saved_workers_are_restored_after_restart(fleet: Fleet, clock: Clock) -> None:
@@ -313,7 +310,7 @@ def test_saved_workers_are_restored_after_restart(fleet: Fleet, clock: Clock) ->
     seen = fleet.take_unsaved()
     assert fleet.take_unsaved() == ()
 
-    again = Fleet(clock=clock, fits=fits)
+    again = Fleet(clock=clock)
     again.load(seen)
     worker = again.get(ref)
     assert worker is not None
@@ -324,10 +321,10 @@ def test_saved_workers_are_restored_after_restart(fleet: Fleet, clock: Clock) ->
 async def test_silent_worker_is_evicted_and_reloaded_from_ledger(clock: Clock) -> None:
     saved: dict[WorkerRef, SeenWorker] = {}
 
-    async def recall(ref: WorkerRef) -> SeenWorker | None:
-        return saved.get(ref)
+    async def read(query):
+        return query(SimpleNamespace(worker=saved.get))
 
-    fleet = Fleet(clock=clock, fits=fits, recall=recall)
+    fleet = Fleet(clock=clock, ledger=SimpleNamespace(read=read))
     silent, connected, unsaved = (join(fleet, name) for name in ("silent", "connected", "unsaved"))
     for ref in (silent, unsaved):
         fleet.get_or_create(ref, ref.address).session = None

@@ -14,7 +14,7 @@ from swarm.wire import Hello
 class World:
     def __init__(self):
         self.now, self.stream = 100.0, io.StringIO()
-        self.fleet = Fleet(clock=lambda: self.now, fits=lambda *_: True)
+        self.fleet = Fleet(clock=lambda: self.now)
         self.display = RootDisplay(Screen(self.stream), clock=lambda: self.now)
 
     def poll(self, name):

@@ -125,7 +125,7 @@ def test_peer_id_of_a_removed_worker_is_loaded_from_its_enrolment(root: Root) ->
     root.call(worker.poll)
     ref = get_entry(root, worker).ref
     assert root.call(root.stage.operator.call, "DELETE", f"/v1/workers/{worker.address}").status == 200
-    del server.fleet._workers[ref]  # as after a restart
+    del server.fleet.workers[ref]  # as after a restart
 
     root.call(worker.poll, hello=msgspec.structs.replace(HELLO, peer_id=peer("ivan")))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import attrs
 import pytest
@@ -43,17 +44,22 @@ class FakeFleet:
     newcomer: bool = False
     needs_offers: bool = False
 
-    def free_slots(self, kind: str, requires: Requires, *, owner: str | None = None) -> int:
-        return 0 if requires.region else self.slots
+    load_meter = SimpleNamespace(report_after_s=0.0)
+
+    @property
+    def workers(self):
+        worker = SimpleNamespace(free=self.slots, gossip=True, takes_unoffered=not self.needs_offers, session=object())
+        worker.can_run = lambda _kind, requires, _owner: not requires.region
+        return {"alice": worker}
+
+    def is_live(self, worker) -> bool:
+        return True
 
     def live_count(self) -> int:
         return self.live
 
     def has_newcomer(self) -> bool:
         return self.newcomer
-
-    def anyone_needs_offers(self) -> bool:
-        return self.needs_offers
 
     def spread_s(self) -> float:
         return self.spread
