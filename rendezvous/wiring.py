@@ -198,7 +198,6 @@ async def build_server(
         metrics=metrics,
         families=families,
         rng=rng,
-        clock=time.monotonic,
         pushes_to_all=assigns,
     )
     waker = (

@@ -448,7 +448,7 @@ class Simulation:
             await self.rounds()
             self.follower = None
             await self.follow()
-            final = await Finality(self.rules).fetch_final(self.chain)
+            _, final = await Finality(self.rules).fetch_heights(self.chain)
             caught_up = all((each.seen_number or 0) <= final for each in MoneyReader(self.world.reader).channels(ROOT))
             row = MoneyReader(self.world.reader).sender(ROOT)
             if row is not None and row.stopped is not None:

@@ -263,7 +263,6 @@ class Root:
             metrics=self._metrics,
             families=self._families,
             rng=self._rng,
-            clock=lambda: self._timeline.now,
             pushes_to_all=True,
         )
         return Assigner(ledger, self.fleet, self._metrics, rng=self._rng, pusher=pusher)

@@ -64,7 +64,8 @@ class PayerOnChain:
 
     async def final(self) -> int:
         """Return the number of the latest final block, or 0 if there is none."""
-        return await self.finality.fetch_final(self.rpc)
+        _, final = await self.finality.fetch_heights(self.rpc)
+        return final
 
     async def estimate_gas(self, data: bytes, *, value_wei: Wei) -> int:
         """Estimate the gas that a call by the payer would use at the latest block."""

@@ -108,7 +108,3 @@ class Finality:
         if isinstance(head, RpcError):
             raise head
         return int(head, 16), max(0, self.number(int(head, 16), results))
-
-    async def fetch_final(self, rpc: Rpc) -> int:
-        """Fetch the number of the latest final block, or 0 if there is none."""
-        return (await self.fetch_heights(rpc))[1]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import attrs
@@ -38,7 +38,6 @@ class Pusher:
 
     Args:
         rng: Chooses among the idle workers.
-        clock: The fleet's monotonic clock.
         pushes_to_all: Whether a worker gets tasks even if its last poll asked for none, as in ``--mode assign``.
     """
 
@@ -47,7 +46,6 @@ class Pusher:
     _metrics: Metrics
     _families: Families
     _rng: random.Random
-    _clock: Callable[[], float]
     _pushes_to_all: bool
 
     async def submit(self, op: Submit) -> SubmitResult | Refusal:
@@ -69,7 +67,7 @@ class Pusher:
     def prepare(self, workers: Sequence[Worker]) -> tuple[Assign, dict[WorkerRef, Recipient]]:
         """Return the operation that assigns tasks to some workers, and the recipients to pass to ``push``."""
         # Read the clock before the ledger does, so that a lease never expires later on the worker than in the ledger.
-        now = self._clock()
+        now = self._fleet.clock()
         targets, recipients = [], {}
         for worker in workers:
             targets.append(
@@ -88,7 +86,7 @@ class Pusher:
             worker.idle_at = None  # if the push is lost, the next poll must reach the ledger
             granted = await self._families.prepare_grants(assignment.granted, worker.facts)
             worker.set_free(worker.free - len(granted))
-            worker.pushed_at = self._clock()
+            worker.pushed_at = self._fleet.clock()
             for grant in granted:
                 self._metrics.count("swarm_grants_total", via=grant.via.value)
             if worker.session is not None:

@@ -187,6 +187,7 @@ class OwnHosts(OtherMachines):
         return pickle_alone(change_variables_in_place, (self.settings.changes.in_place | outdated,))
 
     def keep_in_place(self, reason: Exception) -> bool:
+        """Give up the workers that would need files or packages, and return whether that has left any others."""
         if self.census.is_in_place or self.census.run is None:
             return False
         self.census.wait_for_workers(self.census.run)  # they may have been released

@@ -222,10 +222,6 @@ class OtherMachines(SharedSwarm):
             gaps=self._judge,
         )
 
-    def keep_in_place(self, reason: Exception) -> bool:
-        """Give up the workers that would need files or packages, and return whether that has left any others."""
-        return False
-
     def _collect(self, modules: Sequence[str]) -> Project:
         script = Path(getattr(sys.modules["__main__"], "__file__", "")).absolute()
         try:
@@ -303,9 +299,6 @@ class ThisMachine(LocalSwarm):
     def stop_processes(self, *, is_graceful: bool) -> None:
         if self._starter is not None:  # the standard pools also terminate their processes without an exception
             self._starter.close(Ending.EXIT if is_graceful else Ending.KILL)
-
-    def keep_in_place(self, reason: Exception) -> bool:
-        return False
 
     def read_settings(self, program: Globals) -> LocalSettings:
         return LocalSettings(program)

@@ -151,6 +151,8 @@ class Sender:
         try:
             self._send_files(map_key, arguments)
         except ConfigurationError as exc:
+            if not isinstance(self.swarm, OwnHosts):
+                raise
             if not (self.swarm.census.is_in_place or self.swarm.keep_in_place(exc)):
                 raise
             self._tracker = None  # calls that run in place need no list of the files
