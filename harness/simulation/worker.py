@@ -197,7 +197,7 @@ class Worker:
         self._later(GRACE_S, self._release_all)
 
     def _release_all(self) -> None:
-        self._apply(self.state.release_all(self.now))
+        self._apply(self.state.leases.release_all(self.now))
         self._step()
         self._later(FINAL_POLL_S, self._exit)
 
@@ -208,13 +208,13 @@ class Worker:
 
     def hold(self, seconds: float) -> None:
         """Stop claiming tasks for a while, as a worker does when it suspects a local problem."""
-        self.state.hold("a test", until=self.now + seconds)
+        self.state.throttle.hold("a test", until=self.now + seconds)
         self._step()
 
     def release_one(self) -> None:
         """Release a random lease, regardless of its progress."""
         if self.state.leases:
-            self._apply(self.state.release(self.rng.choice(self.state.leases).fence, self.now))
+            self._apply(self.state.leases.release(self.rng.choice(list(self.state.leases)).fence, self.now))
             self._step()
 
     def stall(self, seconds: float) -> None:
@@ -251,11 +251,11 @@ class Worker:
         position = (announcement.epoch, announcement.seq)
         if position > self._positions.get(announcement.root, (-1, -1)):
             self._positions[announcement.root] = position
-            self.state.announced(announcement, self.now)
+            self.state.timer.announced(announcement, self.now)
             self._step()
 
     def on_wakeup(self, tasks: tuple[TaskId, ...]) -> None:
-        self.state.wake_up(tasks, self.now)
+        self.state.timer.wake_up(tasks, self.now)
         self._step()
 
     def on_cancel(self, tasks: tuple[TaskId, ...]) -> None:
@@ -281,9 +281,9 @@ class Worker:
             poll = self.state.next_poll(self.now) if self.session is not None else None
             if poll is not None:
                 self._send_poll(poll)
-        wait_s = self.state.overdue_in_s(self.now)
+        wait_s = self.state.leases.overdue_in_s(self.now)
         if not self._is_polling:
-            wait_s = min(wait_s, self.state.wait_s(self.now) if self.session is not None else RECONNECT_DELAY_S)
+            wait_s = min(wait_s, self.state.timer.wait_s(self.now) if self.session is not None else RECONNECT_DELAY_S)
         self._later(min(max(wait_s, 0.001), 10.0), self._new_timer())
 
     def _connect(self) -> None:
@@ -351,7 +351,7 @@ class Worker:
         if self._is_polling and self._poll_id == poll_id:
             self._is_polling = False
             self.session = None
-            self.state.schedule_resend(self.now, wait_s=RECONNECT_DELAY_S)
+            self.state.polls.schedule_resend(self.now, wait_s=RECONNECT_DELAY_S)
             self._step()
 
     def _apply(self, effects: Iterable[Effect]) -> None:
@@ -377,7 +377,7 @@ class Worker:
     def _begin(self, grant: Grant) -> None:
         self._past_leases.append((grant.task.id, grant.fence))
         cached = self.cached_results.pop(grant.task.id, None)
-        if cached is not None and self.state.stored(grant.fence):
+        if cached is not None and self.state.leases.stored(grant.fence):
             self.counts["cached results used"] += 1
             self._later(UPLOAD_S, lambda: self._report(msgspec.structs.replace(cached, fence=grant.fence)))
             return
@@ -387,7 +387,7 @@ class Worker:
     def _fill_slots(self) -> None:
         while self._queue and len(self._running) < self.slots:
             grant = self._queue.pop(0)
-            if self.state.started(grant.fence):
+            if self.state.leases.started(grant.fence):
                 self._running[grant.fence] = grant
                 self._run(grant, 0)
         if len(self._running) > self.slots:
@@ -401,7 +401,7 @@ class Worker:
             self._later(wait_s, lambda: self._finish(grant, None, None, look))
             return
         self._apply(
-            self.state.check_before_fetch(grant.fence, self.now)
+            self.state.leases.check_before_fetch(grant.fence, self.now)
         )  # like ``swarm.apps.crawler.worker.tools`` before each request
         if grant.fence not in self._running:
             return
@@ -422,7 +422,7 @@ class Worker:
     def _finish(self, grant: Grant, reason: str | None, retry_after_s: float | None, look: Look | None = None) -> None:
         if self._running.pop(grant.fence, None) is None:
             return  # the task was stopped
-        if self.state.executed(grant.fence):
+        if self.state.leases.executed(grant.fence):
             task, fence = grant.task.id, grant.fence
             report: Done | Failed
             if reason is not None:

@@ -135,19 +135,21 @@ class LightWorker:
                     self.completed += 1
                     self._tally.accepted[self._tally.urls[effect.entry.task]] += 1
                 elif effect.verdict is Verdict.UNREADABLE:  # the upload was lost with its session
-                    self.machine.release(effect.entry.fence, clock())
+                    self.machine.leases.release(effect.entry.fence, clock())
         self._wake.notify()
         self._leased.notify()
 
     async def _execute(self, grant: Grant) -> None:
         with self._executions.scope(grant.fence):
             async with self._requests:
-                if not self.machine.started(grant.fence) or self.machine.check_before_fetch(grant.fence, clock()):
+                if not self.machine.leases.started(grant.fence) or self.machine.leases.check_before_fetch(
+                    grant.fence, clock()
+                ):
                     return
                 self._tally.urls[grant.task.id] = grant.task.urls[0]
                 self._tally.fetched[grant.task.urls[0]] += 1
                 await trio.sleep(draw_response_time_s())
-            if self.machine.executed(grant.fence) and self.machine.finished(grant.fence, clock()):
+            if self.machine.leases.executed(grant.fence) and self.machine.finished(grant.fence, clock()):
                 self._results.append(self._build_result(grant))
                 self._finished.notify()
 
@@ -169,7 +171,7 @@ class LightWorker:
         while True:
             while not self._results:
                 await self._finished.wait()
-            while (wait_s := self.machine.batch_wait_s(clock()) - UPLOAD_LEAD_S) > 0:
+            while (wait_s := self.machine.claims.batch_wait_s(clock()) - UPLOAD_LEAD_S) > 0:
                 await self._finished.wait(wait_s)
             batch, self._results = self._results, []
             try:
@@ -181,7 +183,7 @@ class LightWorker:
                 continue
             for done, _ in batch:
                 self.machine.report(done, clock())
-            self.machine.end_batch()
+            self.machine.claims.end_batch()
             self._wake.notify()
             while any(lease.fence == batch[0][0].fence for lease in self.machine.leases):
                 await self._leased.wait()

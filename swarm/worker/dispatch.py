@@ -177,13 +177,13 @@ class Dispatch:
         self._counters.grants[grant.via] += 1
         log.debug("task_granted", task_id=grant.task.id, fence=grant.fence, via=grant.via)
         retained = self._journal.result_of(grant.task.id)
-        if retained is not None and self._machine.stored(grant.fence):
+        if retained is not None and self._machine.leases.stored(grant.fence):
             self._nursery.start_soon(self.uploads.reuse, grant, retained)
             return
         try:
             self._grants.send_nowait(grant)
         except trio.WouldBlock:  # the channel is full of grants that were stopped before they started
-            self.apply(self._machine.release(grant.fence, self._clock(), StopReason.NOT_STARTED))
+            self.apply(self._machine.leases.release(grant.fence, self._clock(), StopReason.NOT_STARTED))
 
     def _settle(self, settled: Settled) -> None:
         entry = settled.entry
@@ -228,7 +228,7 @@ class Dispatch:
 
     async def _shelve_and_reclaim(self, entry: Done) -> None:
         await self.uploads.shelve(entry)
-        self._machine.wake_up((entry.task,), self._clock())  # the task may still be unassigned
+        self._machine.timer.wake_up((entry.task,), self._clock())  # the task may still be unassigned
         self._wake.notify()
 
     def resubmit_if_restored(self) -> None:
@@ -250,7 +250,7 @@ class Dispatch:
 
     def hooks(self) -> Hooks:
         return Hooks(
-            executed=self._machine.executed,
+            executed=self._machine.leases.executed,
             uploading=self._uploading,
             report=self._report,
             adopt=self._adopt,
@@ -258,32 +258,32 @@ class Dispatch:
             defer=self._defer,
             abandon=self._abandon,
             keep_waiting=self._keep_waiting,
-            hold=self._machine.hold,
+            hold=self._machine.throttle.hold,
             resume=self.resume,
             stalled=self._report_outbox_stall,
             succeeded=self._succeeded,
             batch_wait_s=self._batch_wait_s,
-            uploaded=self._machine.end_batch,
+            uploaded=self._machine.claims.end_batch,
         )
 
     def free_slot(self, fence: int) -> None:
         """Request another task for a slot whose failure is not ready to be reported yet."""
-        if self._machine.executed(fence) and self._machine.uploading(fence):
-            self._machine.wake_up()
+        if self._machine.leases.executed(fence) and self._machine.leases.uploading(fence):
+            self._machine.timer.wake_up()
             self._wake.notify()
 
     def _uploading(self, fence: int) -> None:
         """Free a slot. The poll that reports the result refills it, and is sent early if few slots are busy."""
-        if self._machine.finished(fence, self._clock()) and self._machine.is_running_low:
+        if self._machine.finished(fence, self._clock()) and self._machine.claims.is_running_low:
             self.uploads.flush()
 
     def _batch_wait_s(self, ran_s: float) -> float:
-        if self._machine.is_running_low:
+        if self._machine.claims.is_running_low:
             return 0.0
         linger_s = min(ran_s * LINGER_SHARE, MAX_LINGER_S)
-        if self._machine.working < self._machine.concurrency.processes:
+        if self._machine.leases.working < self._machine.concurrency.processes:
             linger_s = min(linger_s, MAX_IDLE_LINGER_S)
-        return max(self._machine.batch_wait_s(self._clock()) - UPLOAD_LEAD_S, linger_s)
+        return max(self._machine.claims.batch_wait_s(self._clock()) - UPLOAD_LEAD_S, linger_s)
 
     def _report(self, report: Done | Failed) -> bool:
         queued = self._machine.report(report, self._clock())
@@ -295,18 +295,18 @@ class Dispatch:
         self._wake.notify()
 
     def _restore_lease(self, task: TaskId, fence: int) -> None:
-        self._machine.restore_lease(task, fence, self._clock())
+        self._machine.leases.restore_lease(task, fence, self._clock())
 
     def stall(self, reason: str, stall: Stall, *, until: float = math.inf) -> None:
         """Stop requesting tasks, and report the cause to the owner and the root."""
-        if self._machine.stall(reason, stall, until=until):
+        if self._machine.throttle.stall(reason, stall, until=until):
             report = log.info if stall.is_planned else log.warning
             report("worker_stalled", code=stall.code, reason=stall.message, todo=stall.hint)
             self._wake.notify()
 
     def resume(self, reason: str) -> None:
         """Lift a hold or a stall."""
-        if self._machine.resume(reason):
+        if self._machine.throttle.resume(reason):
             self._wake.notify()
 
     def _report_outbox_stall(self, reason: str, error: SwarmError) -> None:
@@ -323,7 +323,7 @@ class Dispatch:
         now = self._clock()
         if deferred.site_held:
             log.info("task_deferred", why=deferred.detail, site_held_s=round(deferred.retry_after_s, 3))
-            self.apply(self._machine.release(deferred.grant.fence, now))
+            self.apply(self._machine.leases.release(deferred.grant.fence, now))
             return
         if now - self._deferred_at > DEFERRED_RESET_S:
             self._deferred_delays = backoff(DEFERRED_WAIT_S, DEFERRED_WAIT_MAX_S)
@@ -333,9 +333,9 @@ class Dispatch:
         if deferred.disk_full:
             self.stall(HOLD_NO_SPACE, _describe_full_disk(deferred.detail), until=now + wait_s)
         else:
-            self._machine.hold(HOLD_DEFERRED, until=now + wait_s)
+            self._machine.throttle.hold(HOLD_DEFERRED, until=now + wait_s)
         log.info("task_deferred", why=deferred.detail, wait_s=round(wait_s, 3))
-        self.apply(self._machine.release(deferred.grant.fence, now))
+        self.apply(self._machine.leases.release(deferred.grant.fence, now))
 
     def release_running(self) -> None:
         """Release every task that has no result yet."""
@@ -344,13 +344,13 @@ class Dispatch:
                 self._abandon(lease.fence)
 
     def _keep_waiting(self, fence: int) -> bool:
-        if self._machine.uploading(fence):
-            self._machine.wake_up()
+        if self._machine.leases.uploading(fence):
+            self._machine.timer.wake_up()
             self._wake.notify()
-        return not self._machine.is_ending(fence)
+        return not self._machine.leases.is_ending(fence)
 
     def _abandon(self, fence: int) -> None:
-        self.apply(self._machine.release(fence, self._clock()))
+        self.apply(self._machine.leases.release(fence, self._clock()))
 
     def _succeeded(self, executed: Executed) -> None:
         self._counters.items += sum(outcome.record_count or 0 for outcome in executed.manifest.outcomes)

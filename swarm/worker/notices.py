@@ -112,7 +112,7 @@ async def log_idle(machine: StateMachine, api: ApiClient, *, clock: Callable[[],
     """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
         await trio.sleep(IDLE_LOG_INTERVAL_S)
-        if machine.working:
+        if machine.leases.working:
             continue
         is_connected = api.connected
         if not is_connected and (url := api.foreign_url):
@@ -127,9 +127,9 @@ async def log_idle(machine: StateMachine, api: ApiClient, *, clock: Callable[[],
 def why_idle(machine: StateMachine, *, connected: bool, now: float) -> str:
     if not connected:
         return "the root is not responding"
-    if (stall := machine.find_stall(now)) is not None:
+    if (stall := machine.throttle.find_stall(now)) is not None:
         return stall.message
-    reason = machine.throttle_reason(now)
+    reason = machine.throttle.reason(now)
     if reason is not None:
         return reason
     return "there is no task for this worker"

@@ -170,7 +170,7 @@ async def run_peer(
     def on_announcement(announcement: Announcement) -> None:
         counters.announcements += 1
         api.on_announcement(announcement)
-        machine.announced(announcement, clock())
+        machine.timer.announced(announcement, clock())
         wake.notify()
 
     def on_peers(peers: Peers) -> None:
@@ -192,7 +192,7 @@ async def run_peer(
 
 
 def report_addresses(machine: StateMachine, wake: Wake, peer: Peer) -> None:
-    machine.hello = msgspec.structs.replace(machine.hello, addrs=peer.addrs[:MAX_ADDRS])
+    machine.handshake.hello = msgspec.structs.replace(machine.handshake.hello, addrs=peer.addrs[:MAX_ADDRS])
     machine.reconnected()
     wake.notify()
 

@@ -105,14 +105,14 @@ class Payee:
     def _set_paying(self, is_paying: bool) -> None:
         """Stop or resume requesting tasks, depending on the vouchers. A stop is normal until they are overdue."""
         if is_paying:
-            self._machine.resume(HOLD_UNPAID)
+            self._machine.throttle.resume(HOLD_UNPAID)
         else:
             stall = Stall(code=UNPAID, message=HOLD_UNPAID, hint=UNPAID_HINT)
-            self._machine.stall(HOLD_UNPAID, stall, since=self._clock() + VOUCHERS_OVERDUE_S)
+            self._machine.throttle.stall(HOLD_UNPAID, stall, since=self._clock() + VOUCHERS_OVERDUE_S)
         self._wake.notify()
 
     def _set_covered(self, is_covered: bool) -> None:
         """Decline or accept channel tasks, depending on the collateral. Other tasks do not rely on it."""
         stall = Stall(code=UNPAID, message=f"{HOLD_UNCOVERED}, so it takes no channel tasks", hint=UNPAID_HINT)
-        self._machine.decline_vouchers(None if is_covered else stall)
+        self._machine.throttle.decline_vouchers(None if is_covered else stall)
         self._wake.notify()

@@ -352,7 +352,7 @@ class _Pipeline:
         api = self._resources.api
 
         def request_update() -> None:
-            machine.request_update(clock())
+            machine.timer.request_update(clock())
             self._wake.notify()
 
         def reconnected() -> None:

@@ -43,7 +43,7 @@ class Slots:
     async def run(self, grants: trio.MemoryReceiveChannel[Grant]) -> None:
         """Execute grants one at a time, until the channel closes."""
         async for grant in grants:
-            if not self._machine.started(grant.fence, grant.task.id):
+            if not self._machine.leases.started(grant.fence, grant.task.id):
                 continue  # its lease has already ended
             with working_on(grant.task.id, grant.fence):
                 result = await self._execute(grant)
@@ -66,7 +66,7 @@ class Slots:
             clock=self._clock,
         )
         if isinstance(result, Deferred) and result.is_kind_lost:
-            self._machine.withdraw_kind(grant.task.kind)
+            self._machine.handshake.withdraw_kind(grant.task.kind)
         return result
 
     async def _deliver(self, result: Result) -> None:

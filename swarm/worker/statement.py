@@ -56,7 +56,7 @@ class Statements:
         """Resubmit results and stop requesting tasks if the root was restored. Call this for each session and era."""
         self._dispatch.resubmit_if_restored()
         if self._describe_root() != self._reported:
-            self._machine.hold(_HOLD)
+            self._machine.throttle.hold(_HOLD)
             self._restored.notify()
 
     async def run(self) -> None:

@@ -122,7 +122,7 @@ class StatusSource:
             peer_remedy=None if problem is None else problem.next_step,
             tasks_received=self._machine.network.arrivals.total,
             tasks_by_gossip=self._machine.network.arrivals.by_gossip,
-            receives_gossip=self._machine.receives_gossip(self._clock()),
+            receives_gossip=self._machine.timer.receives_gossip(self._clock()),
             paid_wei=None if self._earnings is None else self._earnings.paid_wei,
             pending_wei=None if self._earnings is None else self._earnings.pending_wei,
         )
@@ -140,8 +140,10 @@ class StatusSource:
             faults=self._machine.faults,
             jobs=tuple(job for usage in usages for job in usage.jobs),
             code_senders=(self._settings.code_senders or (ANY_SENDER,)) if self._settings.runs_sent_code else (),
-            left_jobs=len(self._machine.hello.filter.left_jobs) if self._machine.hello.filter else 0,
-            tasks_running=self._machine.working,
+            left_jobs=len(self._machine.handshake.hello.filter.left_jobs)
+            if self._machine.handshake.hello.filter
+            else 0,
+            tasks_running=self._machine.leases.working,
             memory_bytes=sum(usage.memory_bytes for usage in usages) if usages else None,
             disk_bytes=self._cache.total_bytes + self._storage.total_bytes,
             month_bytes=self._cap and self._cap.limit_bytes - self._cap.remaining_bytes,
@@ -157,17 +159,17 @@ class StatusSource:
             if not self._summary:
                 return "connecting", None, None
             return "offline", "the root is not responding", "the worker keeps trying; to diagnose, run: swarm doctor"
-        if (stall := self._machine.find_stall(self._clock())) is not None:
+        if (stall := self._machine.throttle.find_stall(self._clock())) is not None:
             return "paused", stall.message, stall.hint
-        if self._machine.paused is not None:
-            return "paused", f"the swarm is paused: {self._machine.paused}", None
-        if self._machine.throttle_reason(self._clock()) == HOLD_UNPAID:
+        if self._machine.throttle.paused is not None:
+            return "paused", f"the swarm is paused: {self._machine.throttle.paused}", None
+        if self._machine.throttle.reason(self._clock()) == HOLD_UNPAID:
             return "paused", "its latest vouchers are pending", "work resumes when the payer's funds are final on chain"
-        return "working" if self._machine.working else "idle", None, None
+        return "working" if self._machine.leases.working else "idle", None, None
 
     def _summarize(self, usages: Sequence[ProcessUsage]) -> Iterator[str]:
         settings, api, address = self._settings, self._resources.api, self._resources.identity.address
-        name = self._machine.hello.name or "a worker"
+        name = self._machine.handshake.hello.name or "a worker"
         yield f'Joined "{api.settings.swarm.name}" at {api.url} as {name} ({shorten_address(address)}).'
         yield f"Limits: {', '.join(_list_limits(settings, self._machine.concurrency.processes, usages))}."
         for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):

@@ -8,16 +8,22 @@ larger polls, a worker waits longer, but polls just before its extra tasks run o
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Container, Sequence
+from itertools import islice
 from typing import Final
 
+import msgspec
+
 from swarm.model import TaskId, Via
-from swarm.protocol.poll import Grant, PollRequest, PollResponse, Released
+from swarm.protocol.poll import ClaimLimits, Grant, PollRequest, PollResponse, Released
 from swarm.wire import MAX_SLOTS
 from swarm.worker.leasing.concurrency import SAFE_SLOTS, Concurrency
 from swarm.worker.leasing.demand import LOOKAHEAD_S, Demand
+from swarm.worker.leasing.lease_table import MAX_HELD, Lease, LeaseTable
 from swarm.worker.leasing.offers import OfferQueue
 from swarm.worker.leasing.sequence import InFlightPoll
+from swarm.worker.leasing.throttle import Throttle
 
 #: A poll costs as much as several pages, so a worker with enough tasks waits between polls: this long per task that
 #: it finished in the last second, up to a maximum that is well within ``demand.LOOKAHEAD_S``.
@@ -36,13 +42,19 @@ class ClaimPlanner:
     """The rules for how many tasks to request, and for how long to wait between polls.
 
     Attributes:
+        task_limit: an additional limit on concurrent tasks, set while the worker suspects its own network.
         prefetch: the number of tasks to hold in addition to fixed slots, which would otherwise idle during a poll.
         has_paid_tasks: True if the worker holds a task that is paid by voucher.
         batch_until: polls are delayed until this time, while more than ``low_water`` tasks are unfinished.
         is_delayed: True if the root has requested the current batch.
     """
 
-    def __init__(self, concurrency: Concurrency, demand: Demand) -> None:
+    def __init__(
+        self, concurrency: Concurrency, demand: Demand, leases: LeaseTable, throttle: Throttle, *, slots: int
+    ) -> None:
+        self.slots: Final = slots
+        self.task_limit: int | None = None
+        self.live_workers = 0
         self.prefetch = 0
         self.has_paid_tasks = False
         self.batch_until = -math.inf
@@ -50,19 +62,88 @@ class ClaimPlanner:
         self.is_delayed = False
         self._concurrency: Final = concurrency
         self._demand: Final = demand
+        self._leases: Final = leases
+        self._throttle: Final = throttle
 
-    def max_working(self, slots: int, now: float) -> int:
+    def _max_working(self, now: float) -> int:
         """Return the number of unfinished tasks that the worker may hold."""
         if self._concurrency.slots:
-            return min(slots + self.prefetch, MAX_SLOTS)
-        limit = slots + self._concurrency.processes + self._demand.count_recent(now)
+            return min(self.slots + self.prefetch, MAX_SLOTS)
+        limit = self.slots + self._concurrency.processes + self._demand.count_recent(now)
         return min(limit, self._concurrency.paid_slots) if self.has_paid_tasks else limit
 
-    def ramp_up(self, capacity: int, *, outstanding: int, is_alone: bool) -> int:
-        """Return how much of the capacity to request, given the number of leases and reports outstanding."""
-        if self._concurrency.slots or is_alone:
+    @property
+    def free(self) -> int:
+        """The number of free slots."""
+        return max(0, self.slots - self._leases.working)
+
+    def count_capacity(self, now: float, *, requested_at: float = math.inf, reported: int = 0) -> int:
+        """Return the number of grants that the worker can accept. Its throughput counts as of their request.
+
+        ``reported`` leases end before the grants arrive, because the same poll reports them.
+        """
+        if self._throttle.local_reason(now) is not None:
+            return 0
+        limit = self._max_working(min(now, requested_at))
+        limit = limit if self.task_limit is None else min(limit, self.task_limit)
+        return max(0, min(limit - self._leases.working, MAX_HELD - len(self._leases) + reported, MAX_SLOTS))
+
+    def count_advertised(self, now: float, reported: int = 0) -> int:
+        """Return the capacity to send to the root. Reports that are being retried reduce it, as backpressure."""
+        return max(0, self.count_capacity(now, reported=reported) - self._leases.reports.retrying)
+
+    def count_wanted(self, now: float, reported: int = 0) -> int:
+        """Return the number of tasks to request."""
+        if self._throttle.reason(now) is not None or not (capacity := self.count_advertised(now, reported)):
+            return 0
+        if self._concurrency.slots or self._is_alone:
             return capacity
-        return min(capacity, max(SAFE_SLOTS, outstanding))
+        return min(capacity, max(SAFE_SLOTS, len(self._leases) + len(self._leases.reports)))  # ramp up
+
+    @property
+    def _is_alone(self) -> bool:
+        """True if there is no other worker. An idle worker polls too rarely to know."""
+        return self.live_workers == 1 and bool(self._leases)
+
+    @property
+    def is_running_low(self) -> bool:
+        """True if too few tasks are left to wait for a larger batch."""
+        return self._leases.working <= self.low_water or self._throttle.draining
+
+    def batch_wait_s(self, now: float) -> float:
+        """Return the remaining time for which polls are delayed to collect reports."""
+        until = self.batch_until
+        if self.is_delayed:
+            until = min(until, self._leases.next_renewal_at)
+        return 0.0 if self.is_running_low else max(0.0, until - now)
+
+    def end_batch(self) -> None:
+        """Stop delaying the next poll."""
+        self.batch_until = -math.inf
+
+    def refill_share(self, ended: Lease) -> None:
+        """End the batch if a job's core has become idle, because other jobs' prefetched calls cannot use it."""
+        if not ended.job_cores or not ended.job_cores < self._concurrency.processes <= self._leases.working:
+            return
+        own = (
+            lease for lease in reversed(self._leases.by_fence.values()) if lease.job == ended.job and lease.is_working
+        )
+        if len(list(islice(own, ended.job_cores))) < ended.job_cores:
+            self.end_batch()
+
+    def record_finished(self, lease: Lease, now: float) -> None:
+        if not lease.is_counted:
+            lease.is_counted = True
+            self._demand.record_finished(lease.host, now, may_render=lease.may_render, is_call=lease.is_call)
+
+    def build_limits(self, reported: Container[int], now: float) -> ClaimLimits:
+        held = [lease for lease in self._leases if lease.fence not in reported]
+        limits = self._demand.build_limits(held, now, is_alone=self._is_alone, limits_browser=True)
+        if self._concurrency.processes:
+            finished = Counter(lease.job for lease in held if lease.job_cores and not lease.is_working)
+            slots = self._demand.compute_call_slots(held, now)
+            return msgspec.structs.replace(limits, call_slots=slots, finished_calls=dict(finished))
+        return limits
 
     def split_claim(
         self, queue: OfferQueue, now: float, *, wanted: int, free: int, want_limit: int | None
@@ -83,13 +164,11 @@ class ClaimPlanner:
         # A root that was just restored grants nothing but offers.
         return not grants or any(grant.via != Via.OFFER for grant in grants)
 
-    def start_batch(
-        self, request: PollRequest, granted: int, now: float, *, working: int, live_workers: int, finished: int = 0
-    ) -> bool:
+    def start_batch(self, request: PollRequest, granted: int, now: float) -> bool:
         """Decide how long to collect reports before the next poll, and return whether more tasks may be ready.
 
         The poll is sent once half of the worker's tasks have finished, so that the other half covers its round trip.
-        That includes the ``finished`` ones, which ended during the previous poll.
+        That includes those that ended during the previous poll.
         """
         self.is_delayed = False
         if self._concurrency.slots:
@@ -97,12 +176,12 @@ class ClaimPlanner:
             return False
         wait_s = min(MAX_BATCH_WAIT_S, BATCH_WAIT_PER_TASK_S * self._demand.count_recent(now))
         wants_more = 0 < request.want <= granted and request.want < request.free
-        if wants_more and live_workers > 1:
+        if wants_more and self.live_workers > 1:
             wait_s = max(wait_s, RAMP_WAIT_S)
-        self.batch_until, self.low_water = now + wait_s, (working + finished) // 2
+        self.batch_until, self.low_water = now + wait_s, len(self._leases) // 2
         return wants_more
 
-    def delay_batch(self, request: PollRequest, response: PollResponse, now: float, *, working: int) -> None:
+    def delay_batch(self, request: PollRequest, response: PollResponse, now: float) -> None:
         """Extend a new batch as the root requests, but not so far that the worker would run out of tasks."""
         recent, granted = self._demand.count_recent(now), len(response.grants)
         is_ramping_up = 0 < request.want <= granted < request.free
@@ -113,14 +192,15 @@ class ClaimPlanner:
             size = 0 if self._concurrency.slots else min(size, math.ceil(REFILL_SHARE * recent))
         if size > 0:
             self.is_delayed = True
-            self.batch_until, self.low_water = now + min(response.report_after_s, LOOKAHEAD_S), working - size
+            self.batch_until = now + min(response.report_after_s, LOOKAHEAD_S)
+            self.low_water = self._leases.working - size
 
-    def update_prefetch(self, slots: int, poll: InFlightPoll, now: float) -> None:
+    def update_prefetch(self, poll: InFlightPoll, now: float) -> None:
         """Prefetch as many tasks as the slots finish during one poll, judging by the slowest task just reported.
 
         The count never exceeds the number of tasks reported, which leaves the remaining work to idle workers.
         """
         ran_s = [report.entry.ran_s for report in poll.reports if not isinstance(report.entry, Released)]
         round_trip_s = now - poll.sent_at
-        finished = int(slots * round_trip_s / max(round_trip_s, *ran_s)) if ran_s and round_trip_s > 0 else 0
+        finished = int(self.slots * round_trip_s / max(round_trip_s, *ran_s)) if ran_s and round_trip_s > 0 else 0
         self.prefetch = min(finished, len(ran_s))

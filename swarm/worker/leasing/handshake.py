@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from typing import Final
 
-import attrs
 import msgspec
 
 from swarm.protocol.poll import PollRequest
@@ -18,35 +17,48 @@ from swarm.wire.workers import Stall
 BOOT_CHANGE_INTERVAL_S: Final = 60.0
 
 
-@attrs.define(kw_only=True)
 class Handshake:
-    """What the root knows about a worker."""
+    """What the root knows about a worker.
 
-    first_boot: str
-    #: The hello that the root has.
-    sent_hello: Hello | None = None
-    #: True if the next poll must include the hello even if it is unchanged.
-    must_resend: bool = True
-    #: True if a poll must be sent now, because the hello may have changed.
-    is_due: bool = False
-    _boots: int = attrs.field(default=1, init=False)
-    _boot_changed_at: float = attrs.field(default=-math.inf, init=False)
+    Attributes:
+        hello: the worker's capabilities, sent in the first poll and whenever they change.
+        sent_hello: the hello that the root has.
+        must_resend: True if the next poll must include the hello even if it is unchanged.
+    """
 
-    def build_hello(self, hello: Hello, stall: Stall | None) -> Hello | None:
+    def __init__(self, boot: str, hello: Hello) -> None:
+        self.boot = self._first_boot = boot
+        self.hello = hello
+        self.sent_hello: Hello | None = None
+        self.must_resend = True
+        self._boots = 1
+        self._boot_changed_at = -math.inf
+
+    def withdraw_kind(self, kind: str) -> None:
+        """Stop offering a kind of task, from the next poll on."""
+        kinds = {name: version for name, version in self.hello.kinds.items() if name != kind}
+        self.hello = msgspec.structs.replace(self.hello, kinds=kinds)
+
+    def withdraw_label(self, label: str) -> None:
+        """Stop advertising a label, from the next poll on."""
+        labels = tuple(name for name in self.hello.labels if name != label)
+        self.hello = msgspec.structs.replace(self.hello, labels=labels)
+
+    def build_hello(self, stall: Stall | None) -> Hello | None:
         """Return the hello to send, or None if the root has it already."""
-        hello = msgspec.structs.replace(hello, stall=stall)
+        hello = msgspec.structs.replace(self.hello, stall=stall)
         return hello if self.must_resend or hello != self.sent_hello else None
 
     def record_sent(self, request: PollRequest) -> None:
-        self.is_due = False
         if request.hello is not None:
             self.must_resend, self.sent_hello = False, request.hello
 
-    def change_boot_id(self, now: float) -> str | None:
-        """Return a new boot ID, or None if the last change was too recent."""
+    def change_boot_id(self, now: float) -> bool:
+        """Take a new boot ID. Return False if the last change was too recent."""
         if now - self._boot_changed_at < BOOT_CHANGE_INTERVAL_S:
-            return None
+            return False
         self._boot_changed_at = now
         self._boots += 1
         self.must_resend = True
-        return f"{self.first_boot}-{self._boots}"
+        self.boot = f"{self._first_boot}-{self._boots}"
+        return True

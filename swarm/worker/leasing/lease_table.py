@@ -14,7 +14,7 @@ from typing import Final
 import attrs
 
 from swarm.model import TaskId
-from swarm.protocol.poll import Done, Failed, Held, Released, Renewed
+from swarm.protocol.poll import Done, Held, Released, Renewed
 from swarm.wire import MAX_SLOTS
 from swarm.worker.leasing.effects import Effect, Entry, Settled, Shelved, Stop, StopReason, Verdict
 from swarm.worker.leasing.reports import ReportQueue, is_push_back
@@ -120,70 +120,70 @@ class Lease:
 class LeaseTable:
     """The worker's leases, keyed by fence, and their transitions.
 
-    This is the half of the state machine that slots and uploads use. The subclass in ``state_machine`` synchronises it
-    with the root. Transitions return False if the lease is no longer held.
+    Transitions return False if the lease is no longer held.
+
+    Attributes:
+        by_fence: the leases. Only this class changes it.
+        working: the number of leases that occupy or wait for a slot.
     """
 
     def __init__(self) -> None:
-        self._leases: dict[int, Lease] = {}
-        self._reports = ReportQueue()
-        self._working = 0
+        self.by_fence: Final[dict[int, Lease]] = {}
+        self.reports: Final = ReportQueue()
+        self.working = 0
         #: None if it must be recomputed, which happens about once per poll.
         self._first_renewal_at: float | None = None
 
-    @property
-    def leases(self) -> tuple[Lease, ...]:
-        return tuple(self._leases.values())
+    def __iter__(self) -> Iterator[Lease]:
+        return iter(self.by_fence.values())
+
+    def __len__(self) -> int:
+        return len(self.by_fence)
 
     @property
-    def working(self) -> int:
-        """The number of leases that occupy or wait for a slot."""
-        return self._working
-
-    @property
-    def _next_renewal_at(self) -> float:
+    def next_renewal_at(self) -> float:
         if self._first_renewal_at is None:
-            self._first_renewal_at = min((lease.renew_at for lease in self._leases.values()), default=math.inf)
+            self._first_renewal_at = min((lease.renew_at for lease in self), default=math.inf)
         return self._first_renewal_at
 
     def held_s(self, fence: int, now: float) -> float:
         """Return the time since a lease was received, or 0 if it has ended."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         return 0.0 if lease is None else now - lease.granted_at
 
     def is_ending(self, fence: int) -> bool:
         """Check whether a lease has ended, or is about to reach its longest duration."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         return lease is None or lease.lease_s < LAST_RENEWAL_S
 
     def has_fetched(self, fence: int) -> bool:
         """Check whether a lease is still held and its execution has used the worker's HTTP client."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         return lease is not None and lease.has_fetched
 
-    def _held_tasks(self) -> set[TaskId]:
-        return {lease.task for lease in self._leases.values()}
+    def list_tasks(self) -> set[TaskId]:
+        return {lease.task for lease in self}
 
-    def _add(self, lease: Lease) -> None:
+    def add(self, lease: Lease) -> None:
         self._remove(lease.fence)
-        self._leases[lease.fence] = lease
-        self._working += lease.is_working
+        self.by_fence[lease.fence] = lease
+        self.working += lease.is_working
 
     def _remove(self, fence: int) -> None:
         self._first_renewal_at = None
-        if (lease := self._leases.pop(fence, None)) is not None:
-            self._working -= lease.is_working
+        if (lease := self.by_fence.pop(fence, None)) is not None:
+            self.working -= lease.is_working
 
     def _set_stage(self, lease: Lease, stage: Stage) -> None:
-        self._working -= lease.is_working
+        self.working -= lease.is_working
         lease.stage = stage
-        self._working += lease.is_working
+        self.working += lease.is_working
 
     # Transitions
 
     def started(self, fence: int, task: TaskId | None = None) -> bool:
         """Record that a slot is starting a task. ``task`` guards against a fence reused by another ledger."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         if task is not None and lease is not None and lease.task != task:
             return False
         return self._advance(fence, Stage.WAITING, Stage.RUNNING)
@@ -205,40 +205,33 @@ class LeaseTable:
         return self._advance(fence, Stage.STORING, Stage.UPLOADING)
 
     def _advance(self, fence: int, source: Stage, target: Stage) -> bool:
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         if lease is None or lease.stage is not source:
             return False
         self._set_stage(lease, target)
         return True
 
-    def report(self, entry: Entry, now: float) -> bool:
+    def queue_report(self, entry: Entry, now: float) -> bool:
         """Queue an outcome for the next poll, if its lease is still held."""
-        lease = self._leases.get(entry.fence)
+        lease = self.by_fence.get(entry.fence)
         if lease is None or lease.task != entry.task:
             return False
         self._set_stage(lease, Stage.REPORTING)
-        self._reports.add(entry, now)
+        self.reports.add(entry, now)
         if is_push_back(entry):
-            self._withdraw_waiting(other for other in self._leases.values() if other.host == lease.host)
+            self.withdraw_waiting(other for other in self if other.host == lease.host)
         return True
 
-    def _withdraw_waiting(self, leases: Iterable[Lease]) -> None:
+    def withdraw_waiting(self, leases: Iterable[Lease]) -> None:
         for lease in leases:
             lease.is_withdrawn |= lease.stage is Stage.WAITING
-
-    # Recovery after a restart
-
-    def adopt(self, entry: Done | Failed, now: float) -> None:
-        """Queue an outcome from a previous boot under its old fence, with or without a lease."""
-        if not self.report(entry, now):
-            self._reports.add(entry, now)
 
     def restore_lease(self, task: TaskId, fence: int, now: float) -> None:
         """Restore the lease of a result that a previous boot did not upload.
 
         The lease counts as expired until it is renewed. The root does not renew it if it already has the result.
         """
-        if len(self._leases) < MAX_HELD:
+        if len(self.by_fence) < MAX_HELD:
             lease = Lease(
                 task=task,
                 fence=fence,
@@ -247,43 +240,43 @@ class LeaseTable:
                 granted_at=now,
                 stage=Stage.UPLOADING,
             )
-            self._add(lease)
+            self.add(lease)
 
     # Release
 
     def release(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
         """Release a lease without using up an attempt."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         if lease is None or lease.stage is Stage.REPORTING:
             return []
         return [self._release(lease, now, why)]
 
     def release_unfinished(self, now: float) -> list[Effect]:
         """Release the tasks that have no result yet, except for calls, which need no network."""
-        return self._release_stages({Stage.WAITING, Stage.RUNNING}, now, keep_calls=True)
+        return self.release_stages({Stage.WAITING, Stage.RUNNING}, now, keep_calls=True)
 
     def release_all(self, now: float, *, keep_calls: bool = False) -> list[Effect]:
         """Release every task that is not already being reported."""
-        return self._release_stages(set(Stage) - {Stage.REPORTING}, now, keep_calls=keep_calls)
+        return self.release_stages(set(Stage) - {Stage.REPORTING}, now, keep_calls=keep_calls)
 
-    def _release_stages(self, stages: Container[Stage], now: float, *, keep_calls: bool = False) -> list[Effect]:
-        leases = [lease for lease in self.leases if lease.stage in stages and not (keep_calls and lease.is_call)]
+    def release_stages(self, stages: Container[Stage], now: float, *, keep_calls: bool = False) -> list[Effect]:
+        leases = [lease for lease in self if lease.stage in stages and not (keep_calls and lease.is_call)]
         return [self._release(lease, now, StopReason.RELEASED) for lease in leases]
 
     def _release(self, lease: Lease, now: float, reason: StopReason) -> Stop:
-        self._reports.add(Released(task=lease.task, fence=lease.fence), now)
-        return self._stop(lease, reason)
+        self.reports.add(Released(task=lease.task, fence=lease.fence), now)
+        return self.stop(lease, reason)
 
-    def _stop(self, lease: Lease, reason: StopReason) -> Stop:
+    def stop(self, lease: Lease, reason: StopReason) -> Stop:
         self._remove(lease.fence)
         return Stop(task=lease.task, fence=lease.fence, why=reason)
 
     # Expiry
 
-    def overdue(self, now: float) -> list[Effect]:
+    def release_overdue(self, now: float) -> list[Effect]:
         """Release the leases that have expired or were not started in time."""
         effects: list[Effect] = []
-        for lease in self.leases:
+        for lease in list(self):
             if lease.survives_expiry:
                 continue
             if now >= lease.ends_at:
@@ -294,17 +287,17 @@ class LeaseTable:
         return effects
 
     def overdue_in_s(self, now: float) -> float:
-        """Return the time until ``overdue`` next needs to be called."""
+        """Return the time until ``release_overdue`` next needs to be called."""
         deadlines = [
             min(lease.start_by, lease.ends_at) if lease.stage is Stage.WAITING else lease.ends_at
-            for lease in self._leases.values()
+            for lease in self
             if not lease.survives_expiry
         ]
         return max(0.0, min(deadlines, default=math.inf) - now)
 
     def check_before_fetch(self, fence: int, now: float) -> list[Effect]:
         """Check a lease before a request to a site, and stop the execution if it has expired or was withdrawn."""
-        lease = self._leases.get(fence)
+        lease = self.by_fence.get(fence)
         if lease is None:
             return []
         if now >= lease.ends_at:
@@ -316,10 +309,10 @@ class LeaseTable:
 
     # Synchronisation with the root
 
-    def _held_entries(self, now: float, *, exclude: Container[int]) -> Iterator[Held]:
+    def list_held(self, now: float, *, exclude: Container[int]) -> Iterator[Held]:
         """List the leases for a poll, requesting the renewals that are due."""
         self._first_renewal_at = None
-        for lease in self._leases.values():
+        for lease in self:
             if lease.fence in exclude:
                 continue
             renew = now >= lease.renew_at
@@ -327,24 +320,24 @@ class LeaseTable:
                 lease.renew_at = now + lease.lease_s * RENEW_RETRY_SHARE
             yield Held(task=lease.task, fence=lease.fence, renew=renew)
 
-    def _apply_renewals(self, renewals: Iterable[Renewed], *, sent_at: float) -> None:
+    def apply_renewals(self, renewals: Iterable[Renewed], *, sent_at: float) -> None:
         self._first_renewal_at = None
         for renewal in renewals:
-            if (lease := self._leases.get(renewal.fence)) is not None:
+            if (lease := self.by_fence.get(renewal.fence)) is not None:
                 lease.renew(sent_at=sent_at, lease_s=renewal.lease_s)
 
-    def _apply_verdicts(self, verdicts: Iterable[Settled]) -> Iterator[Effect]:
+    def apply_verdicts(self, verdicts: Iterable[Settled]) -> Iterator[Effect]:
         """End the leases of settled reports. An unreadable result keeps its lease for another upload."""
         for settled in verdicts:
             if settled.verdict is not Verdict.UNREADABLE:
                 self._remove(settled.entry.fence)
-            elif (lease := self._leases.get(settled.entry.fence)) is not None:
+            elif (lease := self.by_fence.get(settled.entry.fence)) is not None:
                 self._set_stage(lease, Stage.STORING)
             yield settled
 
-    def _revoke(self, lease: Lease, reason: StopReason) -> Iterator[Effect]:
+    def revoke(self, lease: Lease, reason: StopReason) -> Iterator[Effect]:
         """Drop a lease that the root has ended, and shelve its unreported result."""
-        entry = self._reports.discard(lease.task, lease.fence)
-        yield self._stop(lease, reason)
+        entry = self.reports.discard(lease.task, lease.fence)
+        yield self.stop(lease, reason)
         if isinstance(entry, Done):
             yield Shelved(entry=entry)

@@ -78,14 +78,14 @@ async def poll_loop(
                 reconnected()
         request = machine.next_poll(clock(), stats=stats)
         if request is None:
-            await wake.wait(machine.wait_s(clock()))
+            await wake.wait(machine.timer.wait_s(clock()))
             await wake.debounce()  # batch events that occur together into one poll
             continue
         try:
             response = await api.poll(request)
         except ApiUnreachable as exc:
             log.debug("turn_unanswered", n=request.n, reason=exc.reason)
-            machine.schedule_resend(clock(), wait_s=RESEND_DELAY_S)
+            machine.polls.schedule_resend(clock(), wait_s=RESEND_DELAY_S)
             continue
         if isinstance(response, PollRejected):
             error = response.error
@@ -94,13 +94,15 @@ async def poll_loop(
             _report_rejection(machine, request, error)
             apply(machine.handle_rejection(error, clock()))
         else:
-            machine.resume(DUPLICATE_IDENTITY.code)
+            machine.throttle.resume(DUPLICATE_IDENTITY.code)
             machine.faults = _report_faults(machine.faults, response)
-            boot = machine.boot
+            boot = machine.handshake.boot
             apply(machine.handle_response(response, clock()))
-            if machine.boot != boot:
+            if machine.handshake.boot != boot:
                 log.warning(
-                    "boot_begun_again", boot=machine.boot, reason="the root has seen another boot of this worker"
+                    "boot_begun_again",
+                    boot=machine.handshake.boot,
+                    reason="the root has seen another boot of this worker",
                 )
 
 
@@ -122,7 +124,7 @@ def _report_rejection(machine: StateMachine, request: PollRequest, error: ErrorB
     stall = DUPLICATE_IDENTITY
     if error.code != stall.code:
         log.warning("turn_refused", n=request.n, code=error.code, reason=error.message)
-    elif machine.stall(stall.code, stall):
+    elif machine.throttle.stall(stall.code, stall):
         log.warning("worker_stalled", code=stall.code, reason=stall.message, todo=stall.hint)
 
 
@@ -133,7 +135,7 @@ async def expire_leases(machine: StateMachine, apply: Apply, *, leased: Wake, cl
         if overdue:
             apply(overdue)
         await leased.wait(
-            min(machine.overdue_in_s(clock()), EXPIRY_CHECK_INTERVAL_S) if machine.leases else float("inf")
+            min(machine.leases.overdue_in_s(clock()), EXPIRY_CHECK_INTERVAL_S) if machine.leases else float("inf")
         )
 
 
@@ -148,7 +150,7 @@ async def handle_pushes(
     """Pass messages pushed by the root to the state machine."""
     async for push in pushes:
         if isinstance(push, WakeUpPush):
-            machine.wake_up(push.tasks, clock())
+            machine.timer.wake_up(push.tasks, clock())
         elif isinstance(push, CancelPush):
             apply(machine.cancel(push.tasks))
         elif isinstance(push, GrantPush):

@@ -14,7 +14,6 @@ from swarm.protocol.poll import Done, Failed, Outcome
 from swarm.system.net.backoff import backoff_delay
 from swarm.wire import MAX_POLL_BYTES, MAX_SLOTS, ErrorBody, encode
 from swarm.worker.leasing.effects import Entry, Settled, Verdict
-from swarm.worker.leasing.throttle import MAX_RETRY_AFTER_S
 
 #: Temporary errors. The report is retried with backoff.
 TRANSIENT: Final = frozenset(
@@ -38,6 +37,8 @@ MAX_REPORTS_PER_POLL: Final = MAX_SLOTS
 MAX_FAILURE_BYTES_PER_POLL: Final = MAX_POLL_BYTES // 4
 RETRY_DELAY_S: Final = 1.0
 MAX_RETRY_DELAY_S: Final = 60.0
+#: The cap on ``retry_after_s``, so that a faulty or malicious root cannot stall a worker indefinitely.
+MAX_RETRY_AFTER_S: Final = 300.0
 
 
 def is_push_back(entry: Entry) -> bool:

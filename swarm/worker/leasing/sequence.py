@@ -35,6 +35,10 @@ class PollSequence:
     number: int = 0
     in_flight: InFlightPoll | None = None
     resend_at: float = -math.inf
+    #: There may be tasks, so a poll is due as soon as the worker can request one.
+    is_wanted: bool = False
+    #: The root must be told something now.
+    is_urgent: bool = False
     _send_times: dict[int, float] = attrs.field(factory=dict, init=False)
 
     def record_sent(self, request: PollRequest, reports: tuple[Report, ...], now: float) -> None:
@@ -42,7 +46,12 @@ class PollSequence:
         self.sent_at = self._send_times[request.n] = now
         self._send_times.pop(request.n - SEND_TIME_HISTORY, None)
         self.resend_at = -math.inf
+        self.is_wanted = self.is_urgent = False
         self.in_flight = InFlightPoll(request=request, sent_at=now, reports=reports)
+
+    def schedule_resend(self, now: float, *, wait_s: float = 0.0) -> None:
+        """Schedule the in-flight poll to be resent after ``wait_s``."""
+        self.resend_at = now + wait_s
 
     def get_send_time(self, number: int) -> float:
         """Return the first send time of a recent poll, or minus infinity. Pushed leases are timed from it."""

@@ -57,13 +57,13 @@ async def drain_on_stop(
         say: prints what the worker is waiting for.
     """
     request = await stops.receive()
-    if machine.find_stall(clock()) == DUPLICATE_IDENTITY:  # the root would accept no reports
+    if machine.throttle.find_stall(clock()) == DUPLICATE_IDENTITY:  # the root would accept no reports
         return
     machine.is_terminated = request in STOP_SIGNALS
     waits_for_calls = grace_s is None and request == signal.SIGINT
     if grace_s is None:
         grace_s = DEFAULT_GRACE_S
-    log.info("drain_began", working=machine.working, grace_s=grace_s, waits_for_calls=waits_for_calls)
+    log.info("drain_began", working=machine.leases.working, grace_s=grace_s, waits_for_calls=waits_for_calls)
     apply(machine.drain(clock()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_on_second_stop, stops, nursery.cancel_scope, say)
@@ -73,12 +73,12 @@ async def drain_on_stop(
         with trio.move_on_after(grace_s):
             await _wait_until_settled(machine, wake)
         if waits_for_calls:
-            apply(machine.release_all(clock(), keep_calls=True))
+            apply(machine.leases.release_all(clock(), keep_calls=True))
             while _list_calls(machine):
                 await wake.wait()
         nursery.cancel_scope.cancel()
     if not machine.settled:
-        apply(machine.release_all(clock()))
+        apply(machine.leases.release_all(clock()))
         with trio.move_on_after(RELEASE_TIMEOUT_S):
             await _wait_until_settled(machine, wake)
     log.info("drained", settled=machine.settled)

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from typing import Final
 
 import attrs
 
 from swarm.wire.workers import Stall
+from swarm.worker.leasing.handshake import Handshake
+from swarm.worker.leasing.sequence import PollSequence
 
-#: The cap on ``retry_after_s``, so that a faulty or malicious root cannot stall a worker indefinitely.
-MAX_RETRY_AFTER_S: Final = 300.0
 #: A timed hold is still reported for this long after it expires, because the next task usually renews it.
 STALL_LINGER_S: Final = 5.0
 #: A drain can last as long as a call, so the root must not keep other calls waiting for this worker.
@@ -19,6 +20,9 @@ DRAINING: Final = Stall(
     hint="it exits after its current tasks; start it again to take new ones",
     is_planned=True,
 )
+HOLD_VOUCHERS: Final = "the root granted a task that is paid with a voucher, which this worker declines"
+#: The root may grant such tasks until it has the stall, so the worker pauses this long after each.
+VOUCHERS_HOLD_S: Final = 10.0
 
 
 @attrs.define
@@ -27,24 +31,61 @@ class Throttle:
 
     Attributes:
         draining: the worker is shutting down.
-        holds: other local reasons, such as a full disk, with their expiry times.
         paused: the operator's reason for pausing the swarm.
         retry_at: the end of a delay that the root requested.
-        stalls: the explanations of the holds that the root should know about, with their start and expiry times.
+        voucher_stall: the reason to decline only the tasks that are paid with vouchers.
     """
 
+    _handshake: Handshake
+    _polls: PollSequence
     draining: bool = False
-    holds: dict[str, float] = attrs.field(factory=dict)
     paused: str | None = None
     retry_at: float | None = None
-    stalls: dict[str, tuple[Stall, float, float]] = attrs.field(factory=dict)
+    voucher_stall: Stall | None = None
+    #: Other local reasons, such as a full disk, with their expiry times.
+    _holds: dict[str, float] = attrs.field(factory=dict)
+    #: The explanations of the holds that the root should know about, with their start and expiry times.
+    _stalls: dict[str, tuple[Stall, float, float]] = attrs.field(factory=dict)
+
+    def hold(self, reason: str, *, until: float = math.inf) -> None:
+        """Stop requesting tasks until the given time, or until ``resume`` is called with the same reason."""
+        self._holds[reason] = until
+
+    def stall(self, reason: str, stall: Stall, *, until: float = math.inf, since: float = -math.inf) -> bool:
+        """Hold like ``hold``, and from ``since`` on tell the root why. Return False if it has been told already."""
+        self.hold(reason, until=until)
+        previous, *_ = self._stalls.get(reason, (None,))
+        self._stalls[reason] = (stall, since, until)
+        sent = self._handshake.sent_hello or self._handshake.hello
+        is_new = stall != previous or (until < math.inf and stall != sent.stall)
+        if is_new:
+            self._polls.is_urgent = True
+        return is_new
+
+    def resume(self, reason: str) -> bool:
+        """Lift a hold, and poll soon if it was the last one. Return False if there was no such hold."""
+        if self._holds.pop(reason, None) is None:
+            return False
+        if self._stalls.pop(reason, None) is not None:
+            self._polls.is_urgent = True
+        self._polls.is_wanted = True
+        return True
+
+    def decline_vouchers(self, stall: Stall | None) -> None:
+        """Take no tasks that are paid with vouchers, and report this stall to the root. None accepts them again."""
+        if stall == self.voucher_stall:
+            return
+        self.voucher_stall = stall
+        self._polls.is_urgent = True
+        self._polls.is_wanted = True
+        self.resume(HOLD_VOUCHERS)
 
     def find_stall(self, now: float) -> Stall | None:
         """Return the stall to report: a drain, or else the oldest problem, or else a planned stall."""
         if self.draining:
             return DRAINING
-        current = (stall for stall, since, until in self.stalls.values() if since <= now < until + STALL_LINGER_S)
-        return min(current, key=lambda stall: stall.is_planned, default=None)
+        current = (stall for stall, since, until in self._stalls.values() if since <= now < until + STALL_LINGER_S)
+        return min(current, key=lambda stall: stall.is_planned, default=self.voucher_stall)
 
     def reason(self, now: float) -> str | None:
         """Return the reason not to request tasks, if there is one."""
@@ -59,14 +100,14 @@ class Throttle:
         """Return the reason to decline even the tasks that the root pushes, if there is one."""
         if self.draining:
             return "draining"
-        return next((reason for reason, until in self.holds.items() if now < until), None)
+        return next((reason for reason, until in self._holds.items() if now < until), None)
 
     @property
     def expires_at(self) -> float | None:
         """The time at which the last hold or delay ends, or None if there are none."""
-        return max((until for until in (*self.holds.values(), self.retry_at) if until is not None), default=None)
+        return max((until for until in (*self._holds.values(), self.retry_at) if until is not None), default=None)
 
     def remove_expired(self, now: float) -> None:
-        self.holds = {reason: until for reason, until in self.holds.items() if now < until}
+        self._holds = {reason: until for reason, until in self._holds.items() if now < until}
         if self.retry_at is not None and self.retry_at <= now:
             self.retry_at = None

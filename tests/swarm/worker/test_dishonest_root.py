@@ -163,7 +163,7 @@ async def test_unrequested_task_is_not_run(tmp_path: Path, jumping_clock: MockCl
 
 def test_surplus_grants_are_released_up_to_report_limit() -> None:
     machine = StateMachine(boot="b", hello=Hello(version="1", kinds={"noop": "1"}, slots=3), instance="i", now=0.0)
-    machine.hold("the disk is full")
+    machine.throttle.hold("the disk is full")
     request = machine.next_poll(0.0)
     assert request is not None
     assert request.free == 0
@@ -171,7 +171,7 @@ def test_surplus_grants_are_released_up_to_report_limit() -> None:
     response = decode(respond_with(grants=flood)(request), Frame)  # type: ignore[arg-type,var-annotated]
     assert isinstance(response, PollResponse)
     assert machine.handle_response(response, 0.1) == []
-    assert machine.leases == ()
+    assert tuple(machine.leases) == ()
     released = 0
     while (request := machine.next_poll(0.2)) is not None:
         released += len(request.released)

@@ -153,7 +153,7 @@ async def test_a_task_whose_result_did_not_fit_is_declined_without_running_again
     with send:
         send.send_nowait(grant)
     unused = dict.fromkeys(("executors", "tools", "executions", "storage", "clock"))
-    machine = SimpleNamespace(started=lambda *_: True)
+    machine = SimpleNamespace(leases=SimpleNamespace(started=lambda *_: True))
     await Slots(machine=machine, uploads=SimpleNamespace(take=take), traffic=traffic, applications=(), **unused).run(
         grants
     )
@@ -177,7 +177,7 @@ async def test_worker_takes_no_tasks_outside_its_hours(tmp_path: Path, autojump_
 
 def with_hello(**fields: Any) -> Harness:
     alice = Harness()
-    hello = msgspec.structs.replace(alice.machine.hello, **fields)
+    hello = msgspec.structs.replace(alice.machine.handshake.hello, **fields)
     alice.machine = StateMachine(boot="boot-one", hello=hello, instance="alice", now=alice.now)
     return alice
 
@@ -197,11 +197,11 @@ def test_stall_is_reported_when_it_begins_and_ends() -> None:
     alice = with_hello()
     alice.exchange()
 
-    alice.machine.stall("disk", FULL)
+    alice.machine.throttle.stall("disk", FULL)
     began, _ = alice.exchange()
-    alice.machine.stall("disk", FULL)
+    alice.machine.throttle.stall("disk", FULL)
     assert alice.is_idle()
-    alice.machine.resume("disk")
+    alice.machine.throttle.resume("disk")
     ended, _ = alice.exchange()
 
     assert [(poll.free, poll.hello and poll.hello.stall) for poll in (began, ended)] == [(0, FULL), (3, None)]
@@ -212,7 +212,7 @@ def test_stall_with_a_grace_period_holds_at_once_and_is_reported_later() -> None
     alice = with_hello()
     alice.exchange()
 
-    alice.machine.stall("disk", FULL, since=alice.now + 60)
+    alice.machine.throttle.stall("disk", FULL, since=alice.now + 60)
     held, _ = alice.exchange()
     alice.now += 60
     overdue, _ = alice.exchange()

@@ -428,7 +428,7 @@ def test_idle_reason() -> None:
     machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
     assert why_idle(machine, connected=False, now=0.0) == "the root is not responding"
     assert why_idle(machine, connected=True, now=0.0) == "there is no task for this worker"
-    machine.hold("the disk is full")
+    machine.throttle.hold("the disk is full")
     assert why_idle(machine, connected=True, now=0.0) == "the disk is full"
 
 

@@ -142,7 +142,7 @@ class RequestLimiter:
         task.free_memory()  # or it could deadlock with a download that has the host's permit
         host.permits.total_tokens = 1 if has_crawl_delay else host.limit.value
         if can_restart:
-            self._machine.queued(fence)
+            self._machine.leases.queued(fence)
         page_terms = self._charge(task, name)
         with contextlib.ExitStack() as stack:
             for permits in (host.permits, self._permits):
@@ -165,8 +165,8 @@ class RequestLimiter:
                 with self._executions.pause_limit(fence):
                     await trio.sleep_until(host.paused_until)
                 await self._release(fence, StopReason.NOT_STARTED)
-            self._machine.started(fence)
-            if is_first and (expired := self._machine.check_before_fetch(fence, self._clock())):
+            self._machine.leases.started(fence)
+            if is_first and (expired := self._machine.leases.check_before_fetch(fence, self._clock())):
                 self._apply(expired)
             await trio.lowlevel.checkpoint_if_cancelled()
             if self._concurrency.per_host is not None and not has_crawl_delay:
@@ -180,7 +180,7 @@ class RequestLimiter:
 
     def _hold_for_bandwidth(self, backlog_s: float) -> None:
         """Request no tasks that could only wait here, because each grant uses up a turn of its site's rate limit."""
-        self._machine.hold(HOLD_NO_BANDWIDTH, until=self._clock() + backlog_s + BACKLOG_MARGIN_S)
+        self._machine.throttle.hold(HOLD_NO_BANDWIDTH, until=self._clock() + backlog_s + BACKLOG_MARGIN_S)
         self._apply(())
 
     def back_off(self, name: str) -> None:
@@ -205,8 +205,12 @@ class RequestLimiter:
 
     async def _exchange_if_stale(self, grant: Grant, terms: HostTerms, *, has_crawl_delay: bool) -> None:
         """Release a grant that is late, or that the root issued before it knew of the crawl delay."""
-        is_late = terms.rate_per_s and self._machine.held_s(grant.fence, self._clock()) > LATE_S
-        if (is_late or has_crawl_delay) and self._machine.live_workers > 1 and grant.task.id not in self._exchanged:
+        is_late = terms.rate_per_s and self._machine.leases.held_s(grant.fence, self._clock()) > LATE_S
+        if (
+            (is_late or has_crawl_delay)
+            and self._machine.claims.live_workers > 1
+            and grant.task.id not in self._exchanged
+        ):
             self._exchanged.append(grant.task.id)
             await self._release(grant.fence, StopReason.NOT_STARTED)
 
@@ -221,7 +225,7 @@ class RequestLimiter:
                 await trio.sleep(wait_s + 1e-6)  # rounding must not leave the bucket just short
 
     async def _release(self, fence: int, reason: StopReason) -> None:
-        self._apply(self._machine.release(fence, self._clock(), reason))
+        self._apply(self._machine.leases.release(fence, self._clock(), reason))
         await trio.lowlevel.checkpoint()
 
     def _adapt(self, task: _TaskGate, name: str, host: _Host, sent_at: float, lag_s: float) -> None:
@@ -266,7 +270,7 @@ class RequestLimiter:
     async def _wait_for_memory(self, fence: int, permits: trio.Semaphore) -> None:
         self._memory_waiters += 1
         if self._memory_waiters >= MAX_MEMORY_WAITERS:
-            self._machine.hold(HOLD_NO_MEMORY)
+            self._machine.throttle.hold(HOLD_NO_MEMORY)
         try:
             while True:  # until the release cancels the execution
                 with self._executions.pause_limit(fence), trio.move_on_after(MEMORY_WAIT_S):
@@ -274,7 +278,7 @@ class RequestLimiter:
                 await self._release(fence, StopReason.RELEASED)
         finally:
             self._memory_waiters -= 1
-            if self._memory_waiters < MAX_MEMORY_WAITERS and self._machine.resume(HOLD_NO_MEMORY):
+            if self._memory_waiters < MAX_MEMORY_WAITERS and self._machine.throttle.resume(HOLD_NO_MEMORY):
                 self._apply(())
 
 

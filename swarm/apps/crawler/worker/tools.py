@@ -155,7 +155,7 @@ class PageTools:
 
     def _check_lease(self, fence: int) -> None:
         """Stop an execution whose lease has expired, for example during a root outage or system suspend."""
-        if overdue := self._services.machine.check_before_fetch(fence, self._services.clock()):
+        if overdue := self._services.machine.leases.check_before_fetch(fence, self._services.clock()):
             self._services.apply(overdue)
 
     def _create_watch(self, _job: str) -> LoginWatch:

@@ -43,7 +43,7 @@ class Triage:
     async def review(self, result: Result) -> Result | None:
         """Return a result after any check that it needs. A check of the network goes on without its slot."""
         task = result.grant.task
-        if not task.urls or not self._machine.has_fetched(result.grant.fence):
+        if not task.urls or not self._machine.leases.has_fetched(result.grant.fence):
             pass  # a check must not contact a site that the worker itself never requested
         elif isinstance(result, Executed):
             self._record_responses(result)
@@ -80,9 +80,9 @@ class Triage:
         if self._backoff.succeeded():
             log.info("self_check_passed")
             self._suspected_until = -math.inf
-            self._machine.resume(HOLD_SELF_CHECK)
-            self._machine.task_limit = None
-            self._machine.wake_up()
+            self._machine.throttle.resume(HOLD_SELF_CHECK)
+            self._machine.claims.task_limit = None
+            self._machine.timer.wake_up()
 
     def _back_off(self, failure: Failure) -> None:
         """Release a task that failed because the network is down, and the other unfinished ones."""
@@ -93,10 +93,10 @@ class Triage:
         if now >= self._suspected_until and (wait_s := self._backoff.failed_at(host, failure.reason)) is not None:
             log.warning("own_network_suspected", hosts=self._backoff.failed, reason=failure.reason, wait_s=wait_s)
             self._suspected_until = now + wait_s
-            self._machine.task_limit = 1
+            self._machine.claims.task_limit = 1
             self._dispatch.stall(HOLD_SELF_CHECK, NETWORK_DOWN, until=self._suspected_until)
-        self._dispatch.apply(self._machine.release(failure.grant.fence, now))
-        self._dispatch.apply(self._machine.release_unfinished(now))
+        self._dispatch.apply(self._machine.leases.release(failure.grant.fence, now))
+        self._dispatch.apply(self._machine.leases.release_unfinished(now))
 
 
 def _is_about_a_site(result: Result) -> bool:

@@ -57,7 +57,7 @@ class Functions(WorkerApplication):
         start_soon = services.nursery.start_soon
         cast("CodeExecutor", self.executors[CODE_KIND]).start(
             services.input_cache,
-            services.machine.withdraw_label,
+            services.machine.handshake.withdraw_label,
             services.api,
             services.identity.address,
             traffic=services.traffic,

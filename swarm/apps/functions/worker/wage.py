@@ -67,11 +67,11 @@ async def leave_underpaid_jobs(minimum_wei: int, children: Children, machine: St
         await trio.sleep(CHECK_INTERVAL_S)
         totals.update(children.jobs.values())
         for job, presence in list(children.jobs.items()):
-            rules = machine.hello.filter or TaskFilter()
+            rules = machine.handshake.hello.filter or TaskFilter()
             if job not in rules.left_jobs:
                 if not is_underpaid(presence, minimum_wei, totals.measure_trial(presence.requester, minimum_wei)):
                     continue
                 _log_departure(presence, minimum_wei)
                 rules = replace(rules, left_jobs=(*rules.left_jobs, job)[-MAX_LEFT_JOBS:])
-                machine.hello = replace(machine.hello, filter=rules)
+                machine.handshake.hello = replace(machine.handshake.hello, filter=rules)
             await children.end_job(job, "the job pays less than this worker's --min-wage")

@@ -70,9 +70,9 @@ class UpdateWatch:
                 )
             nursery.cancel_scope.cancel()
         self.say(f"Updating to version {self.update.script.version} once the running tasks have finished.")
-        machine.hold("waiting to update")
+        machine.throttle.hold("waiting to update")
         # Without a root, results stay in the journal, and the new version delivers them.
-        await _wait_until(lambda: not machine.working and not (api.connected and machine.leases))
+        await _wait_until(lambda: not machine.leases.working and not (api.connected and machine.leases))
 
     async def _report_joining(self, machine: StateMachine) -> None:
         await _wait_until(lambda: _has_joined(machine))
@@ -119,7 +119,7 @@ def report_failure(directory: Path, failure: Failure) -> bool:
 
 async def wait_for_trial(api: ApiClient, machine: StateMachine, _directory: Path) -> None:
     """Take no tasks, and wait until the root has responded to a poll."""
-    machine.hold("trying a new version")
+    machine.throttle.hold("trying a new version")
     with trio.move_on_after(TRIAL_TIMEOUT_S):
         await _wait_until(lambda: _has_joined(machine))
         return

@@ -95,7 +95,7 @@ class Worker:
             leave()
 
         async def execute(grant):
-            machine.started(grant.fence)
+            machine.leases.started(grant.fence)
             with executions.scope(grant.fence):
                 await send(gate := limiter.gate(grant), SITE)
                 async with trio.open_nursery() as page:
@@ -116,7 +116,7 @@ class Worker:
         nursery.start_soon(partial(poll_loop, machine, self, apply, wake=wake, clock=now, stats=Stats))
         while True:
             await trio.sleep(1)
-            machine.wake_up()
+            machine.timer.wake_up()
             wake.notify()
 
 

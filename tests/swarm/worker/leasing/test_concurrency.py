@@ -119,7 +119,7 @@ class Job:
         executions, wake = Executions(), Wake()
 
         async def execute(granted: Grant) -> None:
-            machine.started(granted.fence)
+            machine.leases.started(granted.fence)
             with executions.scope(granted.fence):
                 await self.download(self.leases[granted.fence][1], limiter.gate(granted))
                 machine.report(done(granted.fence), now())
@@ -139,7 +139,7 @@ class Job:
         nursery.start_soon(partial(poll_loop, machine, self, apply, wake=wake, clock=now, stats=Stats))
         while self.rate_per_s:
             await trio.sleep(1 / self.rate_per_s)
-            machine.wake_up()
+            machine.timer.wake_up()
             wake.notify()
 
     async def run(self, concurrency: Concurrency = DEFAULT) -> Job:
@@ -277,7 +277,7 @@ async def test_work_on_credit_is_limited(autojump_clock: MockClock) -> None:
 def test_offers_are_kept_only_while_the_root_grants_nothing_else(via: str, remaining: int) -> None:
     hello = Hello(version="1", kinds={"noop": "1"}, slots=256)
     machine = StateMachine(boot="boot", hello=hello, instance="alice", now=0.0, concurrency=DEFAULT)
-    machine.wake_up([task_id(number) for number in range(1, 21)])
+    machine.timer.wake_up([task_id(number) for number in range(1, 21)])
     machine.next_poll(0.0)
     machine.handle_response(PollResponse(1, grants=(msgspec.structs.replace(grant(1), via=via),)), 0.0)
     assert len(machine.offers) == remaining
@@ -291,7 +291,7 @@ def test_waiting_tasks_are_released_after_a_rate_limit_response_or_a_pause(is_pa
     machine.handle_response(PollResponse(1, grants=tuple(grants)), 0.0)
     machine.report(Failed(task_id(1), 1, "blocked", retry_after_s=5.0), 0.0)
     machine.pause("maintenance" if is_paused else None)
-    assert [bool(machine.check_before_fetch(fence, 0.0)) for fence in (2, 3)] == [True, is_paused]
+    assert [bool(machine.leases.check_before_fetch(fence, 0.0)) for fence in (2, 3)] == [True, is_paused]
 
 
 async def test_no_task_is_requested_while_the_bandwidth_is_used_up(autojump_clock: MockClock) -> None:
@@ -300,10 +300,10 @@ async def test_no_task_is_requested_while_the_bandwidth_is_used_up(autojump_cloc
     RequestLimiter(machine, Executions(), lambda _: None, clock=now, traffic=traffic)
 
     await traffic.receive(100, prepaid_bytes=0)
-    assert machine.throttle_reason(now()) is None
+    assert machine.throttle.reason(now()) is None
     await traffic.receive(10_000, prepaid_bytes=0)
-    assert machine.throttle_reason(now()) == "the bandwidth limit is used up"
-    assert machine.throttle_reason(now() + 1) is None
+    assert machine.throttle.reason(now()) == "the bandwidth limit is used up"
+    assert machine.throttle.reason(now() + 1) is None
 
 
 @pytest.mark.parametrize(("status", "requests"), [(429, 1), (503, 1), (200, 2)])

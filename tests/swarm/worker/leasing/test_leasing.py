@@ -27,7 +27,8 @@ from swarm.wire.workers import Stall
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
 from swarm.worker.leasing.handshake import BOOT_CHANGE_INTERVAL_S
 from swarm.worker.leasing.lease_table import START_WITHIN_S, Stage
-from swarm.worker.leasing.state_machine import HEARTBEAT_S, StateMachine
+from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.leasing.timer import HEARTBEAT_S
 
 ROOT = "12D3KooWGRUacmEmsDhdzQQ4RKPBoJSvLAjFVXUQzjKs1YeXKp3a"
 CID = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
@@ -84,10 +85,10 @@ class Harness:
 
     def start_tasks(self, *numbers: int, lease_s: float = 60.0) -> None:
         """Grant and start tasks."""
-        self.machine.wake_up()
+        self.machine.timer.wake_up()
         self.exchange(grants=tuple(grant(number, lease_s=lease_s) for number in numbers))
         for number in numbers:
-            assert self.machine.started(number)
+            assert self.machine.leases.started(number)
 
 
 @pytest.fixture
@@ -110,8 +111,8 @@ def rejected(number: int, code: str, *, retry_after_s: float | None = None) -> O
 def test_reports_wait_as_the_root_requests_but_at_most_a_second(alice: Harness) -> None:
     alice.exchange(grants=(grant(1),), report_after_s=3600.0)
     alice.machine.report(done(1), alice.now)
-    alice.machine.wake_up()
-    assert alice.machine.wait_s(alice.now) == 1.0
+    alice.machine.timer.wake_up()
+    assert alice.machine.timer.wait_s(alice.now) == 1.0
     alice.advance(1.0)
     assert alice.next_poll().done == (done(1),)
 
@@ -137,7 +138,7 @@ def test_full_slots_are_refilled_without_the_requested_delay(alice: Harness) -> 
 
 def test_requested_delay_does_not_postpone_a_renewal_or_a_shutdown(alice: Harness) -> None:
     alice.exchange(grants=(grant(1, lease_s=1.5),), report_after_s=0.8)
-    assert alice.machine.wait_s(alice.now) == 0.5
+    assert alice.machine.timer.wait_s(alice.now) == 0.5
     alice.machine.drain(alice.now)
     assert alice.next_poll().released == (Released(task_id(1), 1),)
 
@@ -171,7 +172,7 @@ def test_first_poll_is_immediate_and_includes_hello(alice: Harness) -> None:
 def test_idle_worker_polls_every_ten_seconds(alice: Harness) -> None:
     alice.exchange()
     assert alice.is_idle()
-    assert alice.machine.wait_s(alice.now) == HEARTBEAT_S
+    assert alice.machine.timer.wait_s(alice.now) == HEARTBEAT_S
 
     alice.advance(HEARTBEAT_S - 0.001)
     assert alice.is_idle()
@@ -182,7 +183,7 @@ def test_idle_worker_polls_every_ten_seconds(alice: Harness) -> None:
 
 def test_offer_triggers_poll_that_also_requests_other_tasks(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(1), alice.now)
+    alice.machine.timer.announced(announcement(1), alice.now)
 
     request = alice.next_poll()
 
@@ -191,7 +192,7 @@ def test_offer_triggers_poll_that_also_requests_other_tasks(alice: Harness) -> N
 
 def test_claims_are_limited_to_free_slots(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(*range(1, 20)), alice.now)
+    alice.machine.timer.announced(announcement(*range(1, 20)), alice.now)
 
     request = alice.next_poll()
 
@@ -204,60 +205,60 @@ def test_zero_want_limit_claims_only_offers() -> None:
     request, _ = alice.exchange()
     assert (request.free, request.want) == (SLOTS, 0)
 
-    alice.machine.announced(announcement(1), alice.now)
+    alice.machine.timer.announced(announcement(1), alice.now)
     request = alice.next_poll()
     assert (request.offers, request.want) == ((task_id(1),), 0)
 
 
 def test_wake_up_triggers_poll(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.next_poll().want == SLOTS
 
 
 def test_tasks_named_in_wake_up_are_claimed_first(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(*range(1, 20)), alice.now)
-    alice.machine.wake_up([task_id(30), task_id(31)], alice.now)
+    alice.machine.timer.announced(announcement(*range(1, 20)), alice.now)
+    alice.machine.timer.wake_up([task_id(30), task_id(31)], alice.now)
 
     assert alice.next_poll().offers[:2] == (task_id(30), task_id(31))
 
 
 def test_wake_up_for_held_task_is_ignored(alice: Harness) -> None:
     alice.exchange(grants=(grant(1),))
-    alice.machine.wake_up([task_id(1)], alice.now)
+    alice.machine.timer.wake_up([task_id(1)], alice.now)
 
     assert alice.is_idle()
 
 
 def test_wake_up_during_poll_triggers_another_poll(alice: Harness) -> None:
     request = alice.next_poll()
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     alice.respond(request)
     assert alice.next_poll().n == 2
 
 
 def test_gossip_gap_triggers_poll(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(seq=1), alice.now)
+    alice.machine.timer.announced(announcement(seq=1), alice.now)
     assert alice.is_idle()
-    alice.machine.announced(announcement(seq=3), alice.now)
+    alice.machine.timer.announced(announcement(seq=3), alice.now)
     assert alice.next_poll().n == 2
 
 
 def test_poll_after_gossip_gap_is_jittered(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(seq=1), alice.now)
-    alice.machine.announced(announcement(seq=3, spread_s=5.0), alice.now)
-    assert 0 < alice.machine.wait_s(alice.now) < 5
+    alice.machine.timer.announced(announcement(seq=1), alice.now)
+    alice.machine.timer.announced(announcement(seq=3, spread_s=5.0), alice.now)
+    assert 0 < alice.machine.timer.wait_s(alice.now) < 5
     alice.now += 5.0
     assert alice.next_poll().n == 2
 
 
 def test_busy_worker_ignores_offers_and_wake_ups(alice: Harness) -> None:
     alice.start_tasks(1, 2, 3)
-    alice.machine.announced(announcement(4), alice.now)
-    alice.machine.wake_up()
+    alice.machine.timer.announced(announcement(4), alice.now)
+    alice.machine.timer.wake_up()
 
     assert alice.is_idle()
     alice.advance(HEARTBEAT_S)
@@ -267,7 +268,7 @@ def test_busy_worker_ignores_offers_and_wake_ups(alice: Harness) -> None:
 
 def test_gossip_is_reported_down_after_30_seconds(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(), alice.now)
+    alice.machine.timer.announced(announcement(), alice.now)
     alice.advance(29.0)
     request, _ = alice.exchange()
     assert request.gossip
@@ -290,7 +291,7 @@ def test_stats_are_sent_once_per_heartbeat(alice: Harness) -> None:
     assert first is not None
     assert first.stats == Stats(items=7)
     alice.respond(first)
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     second = alice.machine.next_poll(alice.now, stats=stats)
     assert second is not None
     assert second.stats is None
@@ -301,12 +302,12 @@ def test_stats_are_sent_once_per_heartbeat(alice: Harness) -> None:
 
 def test_unanswered_poll_is_resent_unchanged(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     request = alice.next_poll()
 
-    alice.machine.schedule_resend(alice.now)
-    alice.machine.announced(announcement(2), alice.now)
+    alice.machine.polls.schedule_resend(alice.now)
+    alice.machine.timer.announced(announcement(2), alice.now)
     alice.advance(5.0)
 
     assert alice.next_poll() == request
@@ -321,16 +322,16 @@ def test_response_to_another_poll_is_ignored(alice: Harness) -> None:
 def test_duplicate_grant_is_started_once(alice: Harness) -> None:
     _, effects = alice.exchange(grants=(grant(1),))
     assert effects == [Start(grant=grant(1))]
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     _, effects = alice.exchange(grants=(grant(1),))
     assert effects == []
 
 
 def test_duplicate_of_released_grant_is_not_started(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     request = alice.next_poll()
-    alice.machine.release(1, alice.now)
+    alice.machine.leases.release(1, alice.now)
 
     assert alice.respond(request, grants=(grant(1),)) == []
     assert alice.next_poll().released == (Released(task=task_id(1), fence=1),)
@@ -353,7 +354,7 @@ def test_rejected_poll_is_resent_after_retry_after(alice: Harness) -> None:
     )
 
     assert alice.is_idle()
-    assert alice.machine.wait_s(alice.now) == 4.0
+    assert alice.machine.timer.wait_s(alice.now) == 4.0
     alice.advance(4.0)
     assert alice.next_poll() == request
 
@@ -415,12 +416,12 @@ def test_malformed_poll_without_reports_causes_no_busy_loop(alice: Harness) -> N
 
 def test_slot_is_occupied_from_grant_until_report(alice: Harness) -> None:
     alice.exchange(grants=(grant(1),))
-    assert alice.machine.free == SLOTS - 1
-    alice.machine.started(1)
-    alice.machine.executed(1)
-    assert alice.machine.free == SLOTS - 1
+    assert alice.machine.claims.free == SLOTS - 1
+    alice.machine.leases.started(1)
+    alice.machine.leases.executed(1)
+    assert alice.machine.claims.free == SLOTS - 1
     alice.machine.report(done(1), alice.now)
-    assert alice.machine.free == SLOTS
+    assert alice.machine.claims.free == SLOTS
 
 
 @pytest.mark.parametrize(("ran_s", "ahead"), [(0.001, SLOTS), (0.4, SLOTS // 2), (30.0, 0)])
@@ -428,57 +429,57 @@ def test_prefetch_matches_tasks_finished_per_round_trip(alice: Harness, ran_s: f
     numbers = range(1, 1 + SLOTS)
     alice.start_tasks(*numbers)
     for number in numbers:
-        alice.machine.executed(number)
+        alice.machine.leases.executed(number)
         alice.machine.report(Done(task=task_id(number), fence=number, cid=CID, ran_s=ran_s / number), alice.now)
     request = alice.next_poll()
     alice.advance(0.2)
     alice.respond(request, outcomes=tuple(map(accepted, numbers)))
 
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.next_poll().want == SLOTS + ahead
 
 
 def test_prefetch_is_limited_to_tasks_reported(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     request = alice.next_poll()
     alice.advance(0.2)
     alice.respond(request, outcomes=(accepted(1),))
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     request = alice.next_poll()
     assert request.want == SLOTS + 1
     alice.advance(0.2)
     alice.respond(request)
 
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.next_poll().want == SLOTS
 
 
 def test_outage_does_not_increase_prefetch(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     request = alice.next_poll()
-    alice.machine.schedule_resend(alice.now)
+    alice.machine.polls.schedule_resend(alice.now)
     alice.advance(20.0)
     alice.respond(request, outcomes=(accepted(1),))
 
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.next_poll().want == SLOTS
 
 
 def test_prefetched_tasks_are_released_if_slots_slow_down(alice: Harness) -> None:
     alice.start_tasks(1, 2)
     for number in (1, 2):
-        alice.machine.executed(number)
+        alice.machine.leases.executed(number)
         alice.machine.report(done(number), alice.now)
     request = alice.next_poll()
     alice.advance(0.2)
     granted = range(3, 5 + SLOTS)
     alice.respond(request, outcomes=(accepted(1), accepted(2)), grants=tuple(map(grant, granted)))
     for number in granted[:SLOTS]:
-        alice.machine.started(number)
+        alice.machine.leases.started(number)
 
     alice.advance(START_WITHIN_S)
     assert len(alice.machine.overdue(alice.now)) == 2
@@ -489,7 +490,7 @@ def test_prefetched_tasks_are_released_if_slots_slow_down(alice: Harness) -> Non
 
 def test_one_poll_both_reports_and_claims(alice: Harness) -> None:
     alice.start_tasks(1, 2, 3)
-    alice.machine.executed(2)
+    alice.machine.leases.executed(2)
     alice.machine.report(done(2), alice.now)
 
     request = alice.next_poll()
@@ -503,7 +504,7 @@ def test_lease_is_renewed_after_one_third_from_send_time(alice: Harness) -> None
     request = alice.next_poll()
     alice.advance(2.0)
     alice.respond(request, grants=(grant(1, lease_s=15.0),))
-    alice.machine.started(1)
+    alice.machine.leases.started(1)
 
     alice.advance(2.999)
     assert alice.is_idle()
@@ -555,7 +556,7 @@ def test_cancelled_task_is_stopped_and_not_reported(alice: Harness) -> None:
 
 def test_queued_result_is_reported_despite_cancellation(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
 
     assert alice.machine.cancel([task_id(1)]) == []
@@ -566,33 +567,39 @@ def test_unrenewed_lease_expires(alice: Harness) -> None:
     alice.start_tasks(1, lease_s=15.0)
     alice.advance(5.0)
     alice.next_poll()  # requests a renewal, but gets no response
-    assert alice.machine.overdue_in_s(alice.now) == 10.0
+    assert alice.machine.leases.overdue_in_s(alice.now) == 10.0
     alice.advance(9.999)
     assert alice.machine.overdue(alice.now) == []
     alice.advance(0.001)
 
     assert alice.machine.overdue(alice.now) == [Stop(task=task_id(1), fence=1, why=StopReason.UNANSWERED)]
-    assert not alice.machine.executed(1)
+    assert not alice.machine.leases.executed(1)
 
 
 def test_expired_lease_allows_current_fetch_but_no_new_one(
     alice: Harness,
 ) -> None:
     alice.start_tasks(1, 2, lease_s=15.0)
-    assert alice.machine.check_before_fetch(1, alice.now) == alice.machine.check_before_fetch(2, alice.now) == []
+    assert (
+        alice.machine.leases.check_before_fetch(1, alice.now)
+        == alice.machine.leases.check_before_fetch(2, alice.now)
+        == []
+    )
     alice.advance(15.0)
 
     assert alice.machine.overdue(alice.now) == []
-    assert alice.machine.overdue_in_s(alice.now) == float("inf")
-    assert alice.machine.check_before_fetch(2, alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)]
-    assert alice.machine.executed(1)
+    assert alice.machine.leases.overdue_in_s(alice.now) == float("inf")
+    assert alice.machine.leases.check_before_fetch(2, alice.now) == [
+        Stop(task=task_id(2), fence=2, why=StopReason.UNANSWERED)
+    ]
+    assert alice.machine.leases.executed(1)
 
 
 def test_result_of_expired_lease_is_reported_after_outage(alice: Harness) -> None:
     alice.start_tasks(1, 2, lease_s=15.0)
     alice.advance(5.0)
     request = alice.next_poll()  # stays in flight
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     alice.advance(3600.0)
 
@@ -603,13 +610,13 @@ def test_result_of_expired_lease_is_reported_after_outage(alice: Harness) -> Non
 
 def test_lease_with_in_flight_report_does_not_expire(alice: Harness) -> None:
     alice.start_tasks(1, lease_s=15.0)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     request = alice.next_poll()
     alice.advance(60.0)
 
     assert alice.machine.overdue(alice.now) == []
-    assert alice.machine.overdue_in_s(alice.now) == float("inf")
+    assert alice.machine.leases.overdue_in_s(alice.now) == float("inf")
     assert alice.respond(request, outcomes=(accepted(1),)) == [
         Settled(entry=done(1), verdict=Verdict.TAKEN, status="completed")
     ]
@@ -625,7 +632,7 @@ def test_grant_not_started_in_time_is_released(alice: Harness) -> None:
 
 def test_host_gets_no_replacement_for_a_task_that_did_not_start(alice: Harness) -> None:
     alice.exchange(grants=tuple(msgspec.structs.replace(grant(n), host=HostTerms("site")) for n in (1, 2)))
-    alice.machine.started(1)
+    alice.machine.leases.started(1)
     alice.advance(5.0)
     alice.machine.overdue(alice.now)
 
@@ -656,7 +663,7 @@ def test_surplus_grants_are_released(alice: Harness) -> None:
 
 def test_new_grant_supersedes_old_lease(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     _, effects = alice.exchange(grants=(grant(1, fence=9),))
 
     assert effects == [
@@ -694,7 +701,7 @@ def test_transient_error_is_retried_with_backoff(alice: Harness) -> None:
     waits = []
     for _ in range(4):
         alice.exchange(outcomes=(rejected(1, "ledger_unavailable"),))
-        waits.append(alice.machine.wait_s(alice.now))
+        waits.append(alice.machine.timer.wait_s(alice.now))
         alice.advance(waits[-1])
     assert waits == [1.0, 2.0, 4.0, 8.0]
 
@@ -704,7 +711,7 @@ def test_retrying_reports_reduce_capacity(alice: Harness) -> None:
     for number in (1, 2, 3):
         alice.machine.report(done(number), alice.now)
     alice.exchange(outcomes=tuple(rejected(number, "store_full", retry_after_s=30.0) for number in (1, 2, 3)))
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     alice.advance(HEARTBEAT_S)
 
     request = alice.next_poll()
@@ -713,13 +720,13 @@ def test_retrying_reports_reduce_capacity(alice: Harness) -> None:
 
 def test_unreadable_result_keeps_lease_for_another_upload(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     _, (settled,) = alice.exchange(outcomes=(rejected(1, "result_unreadable"),))
 
     assert isinstance(settled, Settled)
     assert settled.verdict is Verdict.UNREADABLE
-    assert alice.machine.leases[0].stage is Stage.STORING
+    assert next(iter(alice.machine.leases)).stage is Stage.STORING
     assert alice.machine.report(done(1), alice.now)
 
 
@@ -733,7 +740,7 @@ def test_recovered_outcomes_are_reported_first_with_old_fence(alice: Harness) ->
 
 
 def test_recovered_result_keeps_lease_during_upload(alice: Harness) -> None:
-    alice.machine.restore_lease(task_id(7), 42, alice.now)
+    alice.machine.leases.restore_lease(task_id(7), 42, alice.now)
 
     request, _ = alice.exchange(renewed=(Renewed(task=task_id(7), fence=42, lease_s=15.0),))
     assert request.held == (Held(task=task_id(7), fence=42, renew=True),)
@@ -746,16 +753,16 @@ def test_recovered_result_keeps_lease_during_upload(alice: Harness) -> None:
 
 
 def test_recovered_lease_of_completed_task_causes_no_busy_loop(alice: Harness) -> None:
-    alice.machine.restore_lease(task_id(7), 42, alice.now)
+    alice.machine.leases.restore_lease(task_id(7), 42, alice.now)
     alice.exchange()  # neither renewed nor lost, because the task is complete
 
     assert alice.is_idle()
-    assert alice.machine.wait_s(alice.now) > 0
+    assert alice.machine.timer.wait_s(alice.now) > 0
 
 
 def test_recovered_leases_stay_within_protocol_limit(alice: Harness) -> None:
     for number in range(1, 2 * MAX_SLOTS + 10):
-        alice.machine.restore_lease(task_id(number), number, alice.now)
+        alice.machine.leases.restore_lease(task_id(number), number, alice.now)
 
     assert decode(encode(alice.next_poll()), PollRequest)
 
@@ -763,19 +770,19 @@ def test_recovered_leases_stay_within_protocol_limit(alice: Harness) -> None:
 def test_worker_that_declines_vouchers_still_runs_other_tasks(alice: Harness) -> None:
     stall = Stall(code="unpaid", message="not covered", hint="ask")
     alice.exchange()
-    alice.machine.decline_vouchers(stall)
+    alice.machine.throttle.decline_vouchers(stall)
     request, effects = alice.exchange(grants=(grant(1),))
     assert request.hello.stall == stall
     assert request.want > 0
     assert effects == [Start(grant=grant(1))]
 
     paid = msgspec.structs.replace(grant(2), task=msgspec.structs.replace(grant(2).task, voucher_wei="7"))
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.exchange(grants=(paid,))[1] == []  # from a root that ignores the stall
     request, _ = alice.exchange()
     assert ([entry.task for entry in request.released], request.want) == ([task_id(2)], 0)
 
-    alice.machine.decline_vouchers(None)
+    alice.machine.throttle.decline_vouchers(None)
     request, effects = alice.exchange(grants=(msgspec.structs.replace(paid, fence=3),))
     assert request.hello.stall is None
     assert [effect.grant.fence for effect in effects] == [3]
@@ -788,16 +795,16 @@ def test_stalled_uploads_stay_within_protocol_limit(alice: Harness) -> None:
         request = alice.next_poll()
         assert decode(encode(request), PollRequest)
         alice.respond(request, grants=(grant(number, lease_s=1e6),) if request.free else ())
-        alice.machine.started(number)
-        alice.machine.executed(number)
-        alice.machine.uploading(number)
+        alice.machine.leases.started(number)
+        alice.machine.leases.executed(number)
+        alice.machine.leases.uploading(number)
 
 
 @pytest.mark.parametrize("is_acknowledged", [True, False])
 def test_poll_that_reports_a_lease_claims_its_place(alice: Harness, is_acknowledged: bool) -> None:
     limit = 2 * MAX_SLOTS
     for number in range(1, limit + 1):
-        alice.machine.restore_lease(task_id(number), number, alice.now)
+        alice.machine.leases.restore_lease(task_id(number), number, alice.now)
     alice.machine.report(done(1), alice.now)
     request = alice.next_poll()
     outcome = accepted(1) if is_acknowledged else rejected(1, "internal")
@@ -813,10 +820,10 @@ def test_poll_that_reports_a_lease_claims_its_place(alice: Harness, is_acknowled
 
 def test_partly_granted_poll_discards_older_offers(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(1, 2, 3, 4, 5), alice.now)
+    alice.machine.timer.announced(announcement(1, 2, 3, 4, 5), alice.now)
     request = alice.next_poll()
     alice.advance(0.1)
-    alice.machine.announced(announcement(6, seq=2), alice.now)
+    alice.machine.timer.announced(announcement(6, seq=2), alice.now)
     alice.respond(request, grants=(grant(1),))
 
     assert alice.next_poll().offers == (task_id(6),)
@@ -824,17 +831,17 @@ def test_partly_granted_poll_discards_older_offers(alice: Harness) -> None:
 
 def test_fully_granted_poll_keeps_offers(alice: Harness) -> None:
     alice.exchange()
-    alice.machine.announced(announcement(1, 2, 3, 4, 5), alice.now)
+    alice.machine.timer.announced(announcement(1, 2, 3, 4, 5), alice.now)
     alice.exchange(grants=(grant(1), grant(2), grant(3)))
     assert len(alice.machine.offers) == 2
 
 
 def test_retry_after_delays_claims(alice: Harness) -> None:
     alice.exchange(retry_after_s=3.0)
-    alice.machine.wake_up()
-    alice.machine.announced(announcement(1), alice.now)
+    alice.machine.timer.wake_up()
+    alice.machine.timer.announced(announcement(1), alice.now)
     assert alice.is_idle()
-    assert alice.machine.wait_s(alice.now) == 3.0
+    assert alice.machine.timer.wait_s(alice.now) == 3.0
 
     alice.advance(3.0)
     assert alice.next_poll().offers == (task_id(1),)
@@ -842,7 +849,7 @@ def test_retry_after_delays_claims(alice: Harness) -> None:
 
 def test_retry_after_does_not_delay_reports(alice: Harness) -> None:
     alice.start_tasks(1)
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     alice.exchange(retry_after_s=30.0)
     alice.machine.report(done(1), alice.now)
 
@@ -875,13 +882,13 @@ def test_pushed_grant_repeated_in_response_is_ignored(alice: Harness) -> None:
     request = alice.next_poll()  # sent before the push arrived
     alice.machine.assigned(push(7), alice.now)
     assert alice.respond(request, grants=(grant(7),)) == []
-    assert alice.machine.working == 1
+    assert alice.machine.leases.working == 1
 
 
 def test_pushed_grant_for_previous_boot_is_ignored(alice: Harness) -> None:
     alice.exchange()
     assert alice.machine.assigned(push(7, boot="boot-old"), alice.now) == []
-    assert alice.machine.leases == ()
+    assert tuple(alice.machine.leases) == ()
 
 
 def test_pushed_grant_with_unknown_poll_or_no_slot_is_released(alice: Harness) -> None:
@@ -894,7 +901,7 @@ def test_pushed_grant_with_unknown_poll_or_no_slot_is_released(alice: Harness) -
 
 def test_pause_stops_claims_until_lifted(alice: Harness) -> None:
     alice.exchange(paused="maintenance")
-    alice.machine.wake_up()
+    alice.machine.timer.wake_up()
     assert alice.is_idle()
     alice.advance(HEARTBEAT_S)
     request, _ = alice.exchange(paused="maintenance")
@@ -905,17 +912,17 @@ def test_pause_stops_claims_until_lifted(alice: Harness) -> None:
 
 
 def test_local_hold_reports_no_free_slots_until_resumed(alice: Harness) -> None:
-    alice.machine.hold("ipfs")
+    alice.machine.throttle.hold("ipfs")
     request, _ = alice.exchange()
     assert (request.free, request.want) == (0, 0)
-    assert alice.machine.throttle_reason(alice.now) == "ipfs"
+    assert alice.machine.throttle.reason(alice.now) == "ipfs"
 
-    alice.machine.resume("ipfs")
+    alice.machine.throttle.resume("ipfs")
     assert alice.next_poll().want == SLOTS
 
 
 def test_expired_hold_triggers_one_poll(alice: Harness) -> None:
-    alice.machine.hold("deferred", until=alice.now + 2.0)
+    alice.machine.throttle.hold("deferred", until=alice.now + 2.0)
     alice.exchange()
     alice.advance(2.0)
     assert alice.next_poll().want == SLOTS
@@ -924,10 +931,10 @@ def test_expired_hold_triggers_one_poll(alice: Harness) -> None:
 
 
 def test_task_limit_restricts_claims(alice: Harness) -> None:
-    alice.machine.task_limit = 1
+    alice.machine.claims.task_limit = 1
     request, _ = alice.exchange(grants=(grant(1),))
     assert request.want == 1
-    alice.machine.started(1)
+    alice.machine.leases.started(1)
     alice.advance(HEARTBEAT_S)
     request, _ = alice.exchange()
     assert request.want == 0
@@ -939,14 +946,14 @@ def test_task_limit_restricts_claims(alice: Harness) -> None:
 
 def test_drain_releases_unstarted_tasks_and_finishes_running_ones(alice: Harness) -> None:
     alice.exchange(grants=(grant(1), grant(2)))
-    alice.machine.started(1)
+    alice.machine.leases.started(1)
 
     assert alice.machine.drain(alice.now) == [Stop(task=task_id(2), fence=2, why=StopReason.RELEASED)]
     request, _ = alice.exchange(outcomes=(accepted(2, "pending"),))
     assert (request.free, request.want, request.released) == (0, 0, (Released(task=task_id(2), fence=2),))
     assert not alice.machine.settled
 
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     alice.exchange(outcomes=(accepted(1),))
     assert alice.machine.settled
@@ -956,7 +963,7 @@ def test_release_all_stops_running_tasks(alice: Harness) -> None:
     alice.start_tasks(1, 2)
     alice.machine.drain(alice.now)
 
-    effects = alice.machine.release_all(alice.now)
+    effects = alice.machine.leases.release_all(alice.now)
 
     assert {effect.fence for effect in effects if isinstance(effect, Stop)} == {1, 2}
     request, _ = alice.exchange(outcomes=(accepted(1, "pending"), accepted(2, "pending")))

@@ -155,7 +155,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
     def submit(self, gossip: bool, is_call: bool) -> None:
         task = self.root.submit(is_call=is_call)
         if gossip:
-            self.machine.announced(self.root.announce(task), self.now)
+            self.machine.timer.announced(self.root.announce(task), self.now)
 
     @rule(seconds=st.sampled_from([0.0, 0.1, 1.0, 4.0, 5.0, 10.0, 20.0]))
     def time_passes(self, seconds: float) -> None:
@@ -169,7 +169,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
             return
         response = self.root.poll(request, self.now) if fate != "request lost" else None
         if response is None or fate == "response lost":
-            self.machine.schedule_resend(self.now)
+            self.machine.polls.schedule_resend(self.now)
         else:
             self.apply(self.machine.handle_response(response, self.now))
 
@@ -177,7 +177,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
     @rule()
     def start(self) -> None:
         fence, task = self.waiting.popitem()
-        if self.machine.started(fence):
+        if self.machine.leases.started(fence):
             self.running[fence] = task
             self.root.rows[task].runs += 1
 
@@ -185,7 +185,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
     @rule()
     def finish(self) -> None:
         fence, task = self.running.popitem()
-        if self.machine.executed(fence):
+        if self.machine.leases.executed(fence):
             self.machine.report(Done(task=task, fence=fence, cid=CID), self.now)
 
     @rule()
@@ -199,11 +199,11 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
 
     @rule()
     def wake_up(self) -> None:
-        self.machine.wake_up()
+        self.machine.timer.wake_up()
 
     @invariant()
     def prefetch_never_exceeds_slots(self) -> None:
-        assert self.machine.working <= 2 * SLOTS
+        assert self.machine.leases.working <= 2 * SLOTS
 
     @invariant()
     def running_pages_have_valid_leases(self) -> None:
@@ -220,7 +220,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
 
     @invariant()
     def never_busy_loops(self) -> None:
-        if self.machine.wait_s(self.now) == 0.0:
+        if self.machine.timer.wait_s(self.now) == 0.0:
             request = self.machine.next_poll(self.now)
             assert request is not None, "a poll is due, but none was returned"
 
@@ -237,7 +237,7 @@ class WorkerAgainstRoot(RuleBasedStateMachine):
                     self.finish()
             if self.machine.settled and all(row.completions for row in self.root.rows.values()):
                 break
-            self.now += min(self.machine.wait_s(self.now), self.machine.overdue_in_s(self.now))
+            self.now += min(self.machine.timer.wait_s(self.now), self.machine.leases.overdue_in_s(self.now))
             self.apply(self.machine.overdue(self.now))
         assert all(row.completions == 1 for row in self.root.rows.values())
         self.call_runs_again_only_after_it_has_moved()

@@ -25,8 +25,8 @@ def alice():
     """Return a worker that runs a call and a page."""
     alice = Harness()
     alice.exchange(grants=(CALL_GRANT, grant(PAGE)))
-    assert alice.machine.started(CALL)
-    assert alice.machine.started(PAGE)
+    assert alice.machine.leases.started(CALL)
+    assert alice.machine.leases.started(PAGE)
     return alice
 
 
@@ -50,7 +50,7 @@ def test_refused_renewal_stops_a_call(alice):
 
 
 def test_call_survives_a_network_failure_of_pages(alice):
-    assert list_stopped(alice.machine.release_unfinished(alice.now)) == [PAGE]
+    assert list_stopped(alice.machine.leases.release_unfinished(alice.now)) == [PAGE]
 
 
 class Shutdown:
@@ -114,7 +114,7 @@ async def test_ctrl_c_names_the_function_of_sent_code(nursery, autojump_clock):
     task = replace(CALL_GRANT.task, kind=CODE_KIND, spec={"function": "chess.analyse"})
     alice = Harness()
     alice.exchange(grants=(replace(CALL_GRANT, task=task),))
-    assert alice.machine.started(CALL)
+    assert alice.machine.leases.started(CALL)
     shutdown = Shutdown(alice, nursery, signal.SIGINT)
     await trio.sleep(1.0)
     assert shutdown.output[0].startswith("Waiting for 1 call to finish: chess.analyse, running for")

@@ -50,8 +50,8 @@ def test_transports_are_sent_when_they_change_and_after_reconnecting() -> None:
 def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
     alice = Harness()
     alice.exchange()
-    alice.machine.announced(announcement(1), alice.now)
-    alice.machine.wake_up([task_id(2)], alice.now)
+    alice.machine.timer.announced(announcement(1), alice.now)
+    alice.machine.timer.wake_up([task_id(2)], alice.now)
     vias = {1: "offer", 2: "offer", 3: "want"}
 
     heartbeat(alice, grants=tuple(msgspec.structs.replace(grant(n), via=via) for n, via in vias.items()))
@@ -62,7 +62,7 @@ def test_task_from_a_wake_up_does_not_count_as_gossip() -> None:
 def test_tasks_that_no_message_named_do_not_count_as_gossip() -> None:
     alice = Harness()
     alice.exchange()
-    alice.machine.announced(announcement(1), alice.now)
+    alice.machine.timer.announced(announcement(1), alice.now)
 
     alice.exchange(grants=(grant(2), grant(3)))
     heartbeat(alice, grants=(grant(1),))
@@ -76,7 +76,7 @@ def test_distant_worker_reports_its_round_trip_at_once() -> None:
     alice.advance(1.2)
     alice.respond(first)
 
-    assert alice.machine.wait_s(alice.now) == 0.0
+    assert alice.machine.timer.wait_s(alice.now) == 0.0
     alice.advance(HEARTBEAT_S)
     assert first.round_trip_s == 0.0
     assert alice.next_poll().round_trip_s == 1.2

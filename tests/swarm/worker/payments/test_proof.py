@@ -93,7 +93,7 @@ def test_result_with_rejected_proof_is_resent_unsigned() -> None:
     alice = Harness()
     alice.start_tasks(1)
     proof = CompletionProof(generation=1, signature="0x" + "11" * 65)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(msgspec.structs.replace(done(1), proof=proof), alice.now)
 
     request, effects = alice.exchange(outcomes=(rejected(1, "signature_invalid"),))
@@ -107,7 +107,7 @@ def test_result_with_rejected_proof_is_resent_unsigned() -> None:
 def test_rejection_of_unsigned_result_is_final() -> None:
     alice = Harness()
     alice.start_tasks(1)
-    alice.machine.executed(1)
+    alice.machine.leases.executed(1)
     alice.machine.report(done(1), alice.now)
     error = ErrorBody(code="signature_invalid", message="no")
     _, effects = alice.exchange(outcomes=(Outcome(task=task_id(1), fence=1, error=error),))
