@@ -88,6 +88,7 @@ class MemoryApi:
     """
 
     def __init__(self, *, clock: Callable[[], float], lease_s: float = 60.0, ipfs: MemoryIpfs | None = None) -> None:
+        self.api = self.member = self  # it stands in for the connection and both of its parts
         self.url, self.key_id = "http://memory", "memory"
         self.sessions = 1
         self.foreign_url: str | None = None

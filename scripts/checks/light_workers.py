@@ -31,7 +31,7 @@ from swarm.protocol.identity import load_identity
 from swarm.protocol.poll import Done, Grant, Stats
 from swarm.protocol.signing import parse_join_link
 from swarm.wire import Hello, encode
-from swarm.worker.api.client import ApiClient, open_api_client
+from swarm.worker.api.connection import Connection, open_connection
 from swarm.worker.dispatch import UPLOAD_LEAD_S
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
@@ -85,7 +85,7 @@ class LightWorker:
             now=clock(),
             concurrency=Concurrency(requests=REQUESTS, per_host=REQUESTS),
         )
-        self.api: ApiClient | None = None
+        self.connection: Connection | None = None
         self.completed = 0
         self._executions = Executions()
         self._requests = trio.Semaphore(REQUESTS)
@@ -94,7 +94,7 @@ class LightWorker:
 
     @property
     def is_connected(self) -> bool:
-        return self.api is not None and self.api.connected and self.machine.answered_at is not None
+        return self.connection is not None and self.connection.connected and self.machine.answered_at is not None
 
     def drain(self) -> None:
         """Release the tasks that have not started, and request no more."""
@@ -107,19 +107,19 @@ class LightWorker:
         await joining.acquire()
         try:
             async with (
-                open_api_client(
+                open_connection(
                     parse_join_link(link), self._identity, self._hello, directory=self._identity.directory, tls=tls
-                ) as api,
+                ) as connection,
                 trio.open_nursery() as nursery,
             ):
                 joining.release()
-                self.api, apply = api, partial(self._apply, nursery)
-                nursery.start_soon(self._upload, api)
+                self.connection, apply = connection, partial(self._apply, nursery)
+                nursery.start_soon(self._upload, connection)
                 nursery.start_soon(partial(expire_leases, self.machine, apply, leased=self._leased, clock=clock))
                 nursery.start_soon(
-                    partial(handle_pushes, api.pushes, self.machine, apply, wake=self._wake, clock=clock)
+                    partial(handle_pushes, connection.pushes, self.machine, apply, wake=self._wake, clock=clock)
                 )
-                await poll_loop(self.machine, api, apply, wake=self._wake, clock=clock, stats=Stats)
+                await poll_loop(self.machine, connection, apply, wake=self._wake, clock=clock, stats=Stats)
         except ApiUnreachable as exc:
             joining.release()
             self._tally.gave_up.append(exc.reason)
@@ -166,7 +166,7 @@ class LightWorker:
         )
         return Done(grant.task.id, grant.fence, raw_cid(manifest), manifest, ran_s=1.0), blocks
 
-    async def _upload(self, api: ApiClient) -> None:
+    async def _upload(self, connection: Connection) -> None:
         """Upload and report results in batches, like ``swarm.worker.outbox.upload``."""
         while True:
             while not self._results:
@@ -176,7 +176,7 @@ class LightWorker:
             batch, self._results = self._results, []
             try:
                 for bundle in encode_bundles(block for _, blocks in batch for block in blocks):
-                    await api.send_bundle(bundle, via_session=True)
+                    await connection.send_bundle(bundle, via_session=True)
             except IpfsUnreachable:
                 self._results += batch
                 await trio.sleep(1)

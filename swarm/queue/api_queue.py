@@ -39,7 +39,7 @@ from swarm.system.net.certificates import trust_certificates
 from swarm.system.net.plain_http import secure_url
 from swarm.system.process.logs import configure_fallback
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES, Hello, NewTask, TaskView, encode
-from swarm.worker.api.enrolment import ApiMember
+from swarm.worker.api.enrolment import Member
 from swarm.worker.api.proxy import create_http_client
 from swarm.worker.api.trust import RootTrust
 from swarm.worker.leasing.lease_table import MAX_HELD
@@ -320,7 +320,7 @@ async def _join(link: JoinLink, identity: Identity, hello: Hello, directory: Pat
     """Enrol if necessary, and return the root's URL and the worker's API key."""
     trust = RootTrust(trust_certificates())
     async with create_http_client(trust) as http:
-        member = ApiMember(
+        member = Member(
             link,
             identity,
             hello,

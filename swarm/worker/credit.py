@@ -10,7 +10,7 @@ import trio
 from swarm.errors import ApiError, SwarmError
 from swarm.model import RefusalCode
 from swarm.wire.credit import CreditView
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.dispatch import Counters
 from swarm.worker.status import REFRESH_INTERVAL_S
 
@@ -24,10 +24,10 @@ _LASTING: Final = (RefusalCode.BAD_REQUEST, RefusalCode.FORBIDDEN)
 class CreditWatch:
     """The task that gives the root the owner's name, and reads the worker's totals into ``credit``."""
 
-    def __init__(self, api: ApiClient, name: str | None, counters: Counters) -> None:
+    def __init__(self, connection: Connection, name: str | None, counters: Counters) -> None:
         self.credit: CreditView | None = None
         self._is_refused = False
-        self._api: Final = api
+        self._connection: Final = connection
         self._name: Final = name
         self._counters: Final = counters
 
@@ -36,7 +36,7 @@ class CreditWatch:
         asked_for = None
         while True:
             state = self._get_state()
-            if state == asked_for or not self._api.connected:
+            if state == asked_for or not self._connection.connected:
                 await trio.sleep(REFRESH_INTERVAL_S)
                 continue
             is_answered = await self._ask()
@@ -48,12 +48,12 @@ class CreditWatch:
 
     def _get_state(self) -> tuple[int, int]:
         """Return a value that changes when the totals may have. After a new session, the root may be another one."""
-        return self._api.sessions, 0 if self._is_refused else self._counters.tasks_done
+        return self._connection.sessions, 0 if self._is_refused else self._counters.tasks_done
 
     async def _ask(self) -> bool:
         """Return whether the root has answered, even with a refusal."""
         try:
-            self.credit = await self._api.update_credit(self._name)
+            self.credit = await self._connection.api.update_credit(self._name)
         except SwarmError as exc:
             if not isinstance(exc, ApiError) or exc.code not in _LASTING:
                 return False

@@ -15,7 +15,7 @@ from swarm.system.net.proxy import list_proxy_variables
 from swarm.system.process.browser import find_browser
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import Settings
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import DEFAULT_GRACE_S, WorkerSettings
@@ -27,11 +27,13 @@ IDLE_LOG_INTERVAL_S: Final = 60.0
 
 
 async def print_joined(
-    api: ApiClient, settings: WorkerSettings, identity: Identity, *, link_url: str, say: Callable[[str], None]
+    connection: Connection, settings: WorkerSettings, identity: Identity, *, link_url: str, say: Callable[[str], None]
 ) -> None:
     """Print the startup summary once the worker has joined, possibly at a different URL than the link's."""
-    await api.wait_joined()
-    for line in start_lines(settings, identity, api.settings, url=api.url, link_url=link_url):
+    await connection.wait_joined()
+    for line in start_lines(
+        settings, identity, connection.member.settings, url=connection.member.url, link_url=link_url
+    ):
         say(line)
 
 
@@ -108,17 +110,17 @@ def _describe_limits(settings: WorkerSettings) -> Iterator[str]:
         yield f"  reward     at least {show_wei(settings.min_reward_wei)} per task"
 
 
-async def log_idle(machine: StateMachine, api: ApiClient, *, clock: Callable[[], float]) -> None:
+async def log_idle(machine: StateMachine, connection: Connection, *, clock: Callable[[], float]) -> None:
     """Log the reason once per minute while the worker is idle, until cancelled."""
     while True:
         await trio.sleep(IDLE_LOG_INTERVAL_S)
         if machine.leases.working:
             continue
-        is_connected = api.connected
-        if not is_connected and (url := api.foreign_url):
+        is_connected = connection.connected
+        if not is_connected and (url := connection.member.foreign_url):
             log.info("idle", reason=f"another swarm now runs at {url}", todo="ask its operator for a new join link")
-        elif api.refusal:
-            log.info("idle", reason=api.refusal)
+        elif connection.member.refusal:
+            log.info("idle", reason=connection.member.refusal)
         else:
             todo = {} if is_connected else {"todo": "wait for the root to return, or run `swarm doctor`"}
             log.info("idle", reason=why_idle(machine, connected=is_connected, now=clock()), **todo)

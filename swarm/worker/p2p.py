@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from swarm.peer.config import PeerConfig
     from swarm.peer.input_source import InputSource
     from swarm.peer.node import Peer
-    from swarm.worker.api.client import ApiClient
+    from swarm.worker.api.connection import Connection
     from swarm.worker.dispatch import Counters
     from swarm.worker.leasing.state_machine import StateMachine
     from swarm.worker.wake import Wake
@@ -157,7 +157,7 @@ async def run_peer(
     handle: PeerHandle,
     settings: WorkerSettings,
     identity: Identity,
-    api: ApiClient,
+    connection: Connection,
     machine: StateMachine,
     *,
     storage: Storage,
@@ -169,7 +169,7 @@ async def run_peer(
 
     def on_announcement(announcement: Announcement) -> None:
         counters.announcements += 1
-        api.on_announcement(announcement)
+        connection.on_announcement(announcement)
         machine.timer.announced(announcement, clock())
         wake.notify()
 
@@ -178,16 +178,16 @@ async def run_peer(
         machine.network.peers = peers
         machine.network.transports = {peer: transport for peer, transport in transports.items() if peer in peers}
 
-    config = await peer_config(settings, identity, api.settings, root_url=api.url)
+    config = await peer_config(settings, identity, connection.member.settings, root_url=connection.member.url)
     if config is not None:
         await handle.run(
-            attrs.evolve(config, open_tunnel=api.open_tunnel),
+            attrs.evolve(config, open_tunnel=connection.open_tunnel),
             storage,
-            root=lambda: api.settings.peer,
+            root=lambda: connection.member.settings.peer,
             on_announcement=on_announcement,
             opened=functools.partial(report_addresses, machine, wake),
             on_peers=on_peers,
-            root_url=lambda: api.url,
+            root_url=lambda: connection.member.url,
         )
 
 

@@ -43,7 +43,7 @@ class Payee:
     ) -> None:
         self._settings: Final = settings
         self._identity: Final = resources.identity
-        self._api: Final = resources.api
+        self._member: Final = resources.connection.member
         self._machine: Final = machine
         self._wake: Final = wake
         self._clock: Final = clock
@@ -54,11 +54,11 @@ class Payee:
     def open_earnings(self) -> AbstractAsyncContextManager[Earnings | None]:
         """Open the earnings for the root's current settings."""
         return open_earnings(
-            self._api.settings.ethereum,
+            self._member.settings.ethereum,
             self._identity.directory / VOUCHERS_FILE,
             address=self._identity.address,
             payout=self._settings.payout,
-            root_url=self._api.url,
+            root_url=self._member.url,
             seen=self._machine.acknowledge_voucher,
             max_unpaid=self._settings.max_unpaid,
             trust=self._set_paying,
@@ -75,7 +75,7 @@ class Payee:
         """Record the reward that a grant promises, and sign its completion. May raise ``StoreFull``."""
         if grant.task.voucher_wei is not None and (earnings := await self._dispatch.get_earnings()) is not None:
             await earnings.expect(grant, cid)
-        payout, network_id = self._settings.payout or self._identity.address, self._api.settings.swarm.network_id
+        payout, network_id = self._settings.payout or self._identity.address, self._member.settings.swarm.network_id
         return await prove(grant, cid, identity=self._identity, payout=payout, network_id=network_id)
 
     def awaits_pay(self, done: Done) -> bool:
@@ -95,7 +95,7 @@ class Payee:
                 await watch_channel(node, account, lambda: earnings.last, key=key, trust=self._set_covered)
 
     async def _get_earnings(self, stack: AsyncExitStack) -> Earnings | None:
-        if self._dispatch.earnings is None and self._api.settings.ethereum is not None:
+        if self._dispatch.earnings is None and self._member.settings.ethereum is not None:
             async with self._opening:
                 if self._dispatch.earnings is None:
                     self._dispatch.earnings = await stack.enter_async_context(self.open_earnings())

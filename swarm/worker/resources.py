@@ -11,7 +11,7 @@ from swarm.executors.registry import Executors
 from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.identity import Identity
 from swarm.system.net.byte_counts import ByteCounter
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.application import WorkerApplication
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
@@ -31,7 +31,7 @@ class Resources:
     """
 
     identity: Identity
-    api: ApiClient
+    connection: Connection
     journal: Journal
     blocks: BlockStore
     executors: Executors

@@ -16,7 +16,7 @@ from swarm.client.peer_access import probe_peer, probe_websockets
 from swarm.system.net.causes import Diagnosis
 from swarm.system.net.proxy import find_proxy
 from swarm.wire import PeerSettings, Settings
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.p2p import PeerHandle
 
 log = structlog.get_logger()
@@ -38,7 +38,6 @@ class RootPeerWatch:
     """The task that logs the cause once for each long period without a connection.
 
     Args:
-        api: the worker's API client.
         p2p: the worker's peer.
         ca_file: additional CA certificates to trust for the root.
 
@@ -46,7 +45,7 @@ class RootPeerWatch:
         problem: the cause, while it lasts.
     """
 
-    _api: ApiClient
+    _connection: Connection
     _p2p: PeerHandle
     _ca_file: Path | None = None
     problem: Diagnosis | None = attrs.field(default=None, init=False)
@@ -56,7 +55,7 @@ class RootPeerWatch:
         missing_s = 0.0
         while True:
             await trio.sleep(CHECK_INTERVAL_S)
-            peer = self._api.settings.peer
+            peer = self._connection.member.settings.peer
             if peer is None or not self._is_missing():
                 missing_s = 0.0
                 self.problem = None
@@ -75,19 +74,19 @@ class RootPeerWatch:
     def _is_missing(self) -> bool:
         """Return whether only the peer connection is missing. An outage of the API is reported elsewhere."""
         peer = self._p2p.peer
-        if peer is None or not self._api.connected:
+        if peer is None or not self._connection.connected:
             return False
-        return find_root_transport(self._api.settings, peer.describe_transports()) is None
+        return find_root_transport(self._connection.member.settings, peer.describe_transports()) is None
 
     def _diagnose(self, peer: PeerSettings) -> Diagnosis:
-        address = self._api.url
-        if self._api.settings.swarm.self_certified:
-            address = add_key_id(address, self._api.key_id)
+        address = self._connection.member.url
+        if self._connection.member.settings.swarm.self_certified:
+            address = add_key_id(address, self._connection.member.key_id)
         websockets_pass = None
-        uses_proxy = find_proxy(self._api.url) is not None
+        uses_proxy = find_proxy(self._connection.member.url) is not None
         try:
             with ApiHttp(address, None, timeout_s=PROBE_TIMEOUT_S, ca_file=self._ca_file, proxies=uses_proxy) as api:
                 websockets_pass = probe_websockets(api, peer)
         except Exception as exc:  # noqa: BLE001 - supervision boundary: httpx rejects proxies that a worker ignores
             log.debug("websocket_probe_failed", reason=repr(exc))
-        return probe_peer(self._api.url, peer, websockets_pass=websockets_pass).explain_failure()
+        return probe_peer(self._connection.member.url, peer, websockets_pass=websockets_pass).explain_failure()

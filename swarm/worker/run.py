@@ -36,7 +36,7 @@ from swarm.system.net.counted_sockets import count_bytes
 from swarm.system.platform.processes import boottime
 from swarm.system.process.logs import configure_fallback
 from swarm.system.text.terminal import escape_line
-from swarm.worker.api.client import ApiClient, open_api_client
+from swarm.worker.api.connection import Connection, open_connection
 from swarm.worker.application import ApplicationPolls, Services, Startup, WorkerApplication
 from swarm.worker.copies import JobCopies
 from swarm.worker.credit import CreditWatch
@@ -99,7 +99,7 @@ async def run(
     working: trio.Event | None = None,
     reporter: StatusReporter | None = None,
     on_joined: Callable[[], None] | None = None,
-    watch: Callable[[ApiClient, StateMachine], Awaitable[None]] | None = None,
+    watch: Callable[[Connection, StateMachine], Awaitable[None]] | None = None,
 ) -> None:
     """Join a swarm and process tasks until stopped.
 
@@ -132,7 +132,7 @@ async def run(
         count_bytes(byte_counter),
         _open_executors(settings, link, applications, executors, say=say) as kinds,
         open_journal(identity.directory / JOURNAL_FILE if settings.journal else None, clock=time.time) as journal,
-        open_api_client(
+        open_connection(
             link,
             identity,
             hello_of(settings, identity, kinds, applications),
@@ -142,34 +142,34 @@ async def run(
             rng=rng,
             find=partial(find_root_urls, settings, identity, root_url=link.url),
             awaits_update=settings.auto_update and watch is not None and not settings.trial,
-        ) as api,
+        ) as connection,
         AsyncExitStack() as connected,
     ):
         if on_joined is not None:
-            await api.wait_joined()
-            say(f'Joined "{escape_line(api.settings.swarm.name)}" at {api.url}.')
+            await connection.wait_joined()
+            say(f'Joined "{escape_line(connection.member.settings.swarm.name)}" at {connection.member.url}.')
             on_joined()
             blocks.close()
             return
         for application in applications:
-            await connected.enter_async_context(application.connect(identity, api))
+            await connected.enter_async_context(application.connect(identity, connection.api))
         resources = Resources(
             identity=identity,
-            api=api,
+            connection=connection,
             journal=journal,
             blocks=blocks,
             executors=kinds,
             applications=applications,
-            open_uploader=partial(open_uploader, api),
-            send_bundle=partial(send_bundle, api),
+            open_uploader=partial(open_uploader, connection),
+            send_bundle=partial(send_bundle, connection),
             rng=rng,
             byte_counter=byte_counter,
-            watch=None if watch is None else partial(watch, api),
+            watch=None if watch is None else partial(watch, connection),
             is_paused=partial(os.path.exists, identity.directory / PAUSE_FILE),
         )
         async with trio.open_nursery() as notices:
             if reporter is None or not reporter.is_shown:
-                notices.start_soon(partial(print_joined, api, settings, identity, link_url=link.url, say=say))
+                notices.start_soon(partial(print_joined, connection, settings, identity, link_url=link.url, say=say))
             await work(settings, resources, stops=stops, say=say, working=working, reporter=reporter)
             notices.cancel_scope.cancel()  # it may still be waiting for a root
     blocks.close()
@@ -312,7 +312,7 @@ class _Pipeline:
         self._leased: Final = Wake()
         self._executions: Final = Executions()
         self._preparations: Final = Preparations()
-        polls = ApplicationPolls(resources.api, resources.applications)
+        polls = ApplicationPolls(resources.connection, resources.applications)
         self._progress: Final = PreparationReporter(polls, self._preparations)
         self._marks: Final = MarkKeeper(self._progress, directory / MARK_FILE)
         send_grant, self._grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
@@ -329,7 +329,7 @@ class _Pipeline:
         )
         self._input_cache: Final = open_cache(directory, settings.max_disk_bytes, resources.blocks, self.storage)
         self._copies: Final = JobCopies(directory, resources.blocks, self.storage, self._input_cache, journal)
-        self._statements: Final = Statements(machine, self.dispatch, journal, resources.api, era=self._get_era)
+        self._statements: Final = Statements(machine, self.dispatch, journal, resources.connection, era=self._get_era)
         self._slot_count = 0
         #: Set by ``execute``.
         self._slots: Slots
@@ -338,18 +338,17 @@ class _Pipeline:
         """Listen for offers over the root's session, and by gossip."""
         settings, resources, machine = self._settings, self._resources, self._machine
         wake, clock, start_soon = self._wake, self._clock, self._nursery.start_soon
-        start_soon(partial(handle_pushes, resources.api.pushes, machine, self.apply, wake=wake, clock=clock))
-        root_peer = RootPeerWatch(resources.api, self.p2p, settings.ca_file)
+        start_soon(partial(handle_pushes, resources.connection.pushes, machine, self.apply, wake=wake, clock=clock))
+        root_peer = RootPeerWatch(resources.connection, self.p2p, settings.ca_file)
         if settings.p2p:
             start_soon(root_peer.run)
-            peer = partial(run_peer, self.p2p, settings, resources.identity, resources.api, machine)
+            peer = partial(run_peer, self.p2p, settings, resources.identity, resources.connection, machine)
             start_soon(partial(peer, storage=self.storage, counters=self._counters, wake=wake, clock=clock))
         return root_peer
 
     def poll(self, uploads: Uploads) -> None:
         """Claim tasks, renew their leases and report their outcomes."""
         machine, clock, start_soon = self._machine, self._clock, self._nursery.start_soon
-        api = self._resources.api
 
         def request_update() -> None:
             machine.timer.request_update(clock())
@@ -374,7 +373,7 @@ class _Pipeline:
             )
         )
         start_soon(partial(expire_leases, machine, self.apply, leased=self._leased, clock=clock))
-        start_soon(partial(log_idle, machine, api, clock=clock))
+        start_soon(partial(log_idle, machine, self._resources.connection, clock=clock))
 
     def apply(self, effects: Iterable[Effect]) -> None:
         """Carry out the state machine's decisions, and start slots as they are needed."""
@@ -389,10 +388,10 @@ class _Pipeline:
         resources = self._resources
         if traffic is None:  # a limited connection is not spent on other workers
             self.p2p.inputs = InputServer(
-                self._input_cache.get_file, key_id=resources.api.key_id, on_sent=self._counters.add_shared
+                self._input_cache.get_file, key_id=resources.connection.member.key_id, on_sent=self._counters.add_shared
             )
         inputs = Inputs(
-            resources.api,
+            resources.connection.api,
             self._input_cache,
             lambda: self.p2p.peer,
             traffic,
@@ -424,7 +423,7 @@ class _Pipeline:
         services = Services(
             settings=self._settings,
             identity=self._resources.identity,
-            api=self._resources.api,
+            api=self._resources.connection.api,
             executors=self._resources.executors,
             machine=self._machine,
             apply=self.apply,
@@ -445,8 +444,8 @@ class _Pipeline:
     def upload(self, payee: Payee) -> Uploads:
         """Recover the previous run's results, and upload those and the new ones."""
         resources, journal = self._resources, self._resources.journal
-        api = resources.api
-        self._nursery.start_soon(self._copies.run, api, self._get_era)
+        connection = resources.connection
+        self._nursery.start_soon(self._copies.run, connection.api, self._get_era)
         uploads = self.dispatch.uploads = Uploads(
             journal,
             self.storage,
@@ -459,11 +458,11 @@ class _Pipeline:
             provide=self.p2p.provide,
             term=self._get_era,
             awaits_pay=payee.awaits_pay,
-            reserve_space=api.reserve_space,
+            reserve_space=connection.api.reserve_space,
             track=self._copies.add,
-            uses_kubo=lambda: bool(api.settings.swarm.stores),
+            uses_kubo=lambda: bool(connection.member.settings.swarm.stores),
         )
-        journal.bind_to_swarm(api.key_id)
+        journal.bind_to_swarm(connection.member.key_id)
         if not self._settings.keep_results:
             journal.clear_accepted()
         uploads.recover()
@@ -486,7 +485,7 @@ class _Pipeline:
             self._stack.enter_context(serve_metrics(self._settings.metrics_bind, self._collect_stats, gossip_stats))
         if reporter is None:
             return
-        credit = CreditWatch(self._resources.api, self._settings.credit, self._counters)
+        credit = CreditWatch(self._resources.connection, self._settings.credit, self._counters)
         source = StatusSource(
             self._settings,
             self._resources,
@@ -509,7 +508,9 @@ class _Pipeline:
         return self._counters.stats(peers=self.p2p.peers, blocks_bytes=self.storage.total_bytes)
 
     def _get_era(self) -> int:
-        return max(self._marks.era, self._resources.api.settings.swarm.term)  # before the first poll, only the term
+        return max(
+            self._marks.era, self._resources.connection.member.settings.swarm.term
+        )  # before the first poll, only the term
 
 
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:

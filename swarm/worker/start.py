@@ -29,7 +29,7 @@ from swarm.system.process.fast_import import WSL_ADVICE
 from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.system.process.sd_notify import notify_ready
 from swarm.system.process.suspension import handle_suspension
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.api.credentials import read_membership
 from swarm.worker.application import WorkerApplication
 from swarm.worker.directory import claim_directory, describe_host, find_directory, find_other_host, record_host
@@ -51,7 +51,7 @@ CA_BUNDLE_FILE: Final = "trusted.pem"
 RECORD_WAIT_S: Final = 1.0
 
 #: A function that returns when the worker should stop. It begins before the first poll, and gets the data directory.
-Watch = Callable[[ApiClient, StateMachine, Path], Awaitable[None]]
+Watch = Callable[[Connection, StateMachine, Path], Awaitable[None]]
 
 
 def start(
@@ -216,8 +216,8 @@ async def _run(
     stop, stops = trio.open_memory_channel[signal.Signals | None](MAX_STOPS)
     working = trio.Event()
 
-    async def stop_after(watch: Watch, api: ApiClient, machine: StateMachine) -> None:
-        await watch(api, machine, identity.directory)
+    async def stop_after(watch: Watch, connection: Connection, machine: StateMachine) -> None:
+        await watch(connection, machine, identity.directory)
         if not signalled.is_set():  # a second request would release the tasks
             stop.send_nowait(None)
 

@@ -15,7 +15,7 @@ import trio
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement
 from swarm.system.net.backoff import backoff
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.dispatch import Dispatch
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox.journal import Journal
@@ -40,7 +40,7 @@ class Statements:
         machine: StateMachine,
         dispatch: Dispatch,
         journal: Journal,
-        api: ApiClient,
+        connection: Connection,
         *,
         era: Callable[[], int],
     ) -> None:
@@ -48,7 +48,7 @@ class Statements:
         self._machine: Final = machine
         self._dispatch: Final = dispatch
         self._journal: Final = journal
-        self._api: Final = api
+        self._connection: Final = connection
         self._reported = (0, False)
         self._restored: Final = Wake()
 
@@ -80,10 +80,10 @@ class Statements:
     def _describe_root(self) -> tuple[int, bool]:
         """Return the root's era, and whether it has had a recovery and can take IOUs."""
         era = self._era()
-        return era, era > 0 and self._api.settings.ethereum is not None
+        return era, era > 0 and self._connection.member.settings.ethereum is not None
 
     async def _send_pages(self) -> None:
-        send = self._api.send_statement
+        send = self._connection.api.send_statement
         earnings = await self._dispatch.get_earnings()
         voucher = None if earnings is None else earnings.voucher
         after_fence = (await send(Statement(voucher=voucher))).after_fence

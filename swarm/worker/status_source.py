@@ -69,7 +69,7 @@ class StatusSource:
 
     async def follow_earnings(self, *, is_shown: bool) -> None:
         """Keep the earnings current until cancelled. After an error, the last known amounts remain."""
-        api = self._resources.api
+        connection = self._resources.connection
         min_interval_s = SHOWN_EARNINGS_INTERVAL_S if is_shown else EARNINGS_INTERVAL_S
         interval_s, asked_at, tasks_done = min_interval_s, -math.inf, 0
         idle_at = math.inf
@@ -78,10 +78,10 @@ class StatusSource:
                 interval_s, tasks_done = min_interval_s, self._counters.tasks_done
                 idle_at = self._clock() + IDLE_EARNINGS_DELAY_S
             is_due = self._clock() - asked_at >= interval_s or asked_at < idle_at <= self._clock()
-            if api.connected and api.settings.ethereum is not None and is_due:
+            if connection.connected and connection.member.settings.ethereum is not None and is_due:
                 previous, asked_at = self._earnings, self._clock()
                 with contextlib.suppress(SwarmError):
-                    self._earnings = await api.fetch_earnings()
+                    self._earnings = await connection.api.fetch_earnings()
                 is_same = self._earnings == previous
                 interval_s = min(2 * interval_s, MAX_EARNINGS_INTERVAL_S) if is_same else min_interval_s
             await trio.sleep(REFRESH_INTERVAL_S)
@@ -89,7 +89,7 @@ class StatusSource:
     def read(self) -> WorkerStatus:
         counters = self._counters
         usages = self._measure_processes()
-        if not self._summary and self._resources.api.connected:
+        if not self._summary and self._resources.connection.connected:
             self._summary = tuple(self._summarize(usages))
         peers = None
         transports = {}
@@ -117,7 +117,7 @@ class StatusSource:
             peers_found_by=Counter(methods[0] for methods in (peers or {}).values()),
             peers_out_of_reach=peers_out_of_reach,
             transports=transports,
-            root_transport=find_root_transport(self._resources.api.settings, transports),
+            root_transport=find_root_transport(self._resources.connection.member.settings, transports),
             peer_problem=None if problem is None else problem.explanation,
             peer_remedy=None if problem is None else problem.next_step,
             tasks_received=self._machine.network.arrivals.total,
@@ -151,10 +151,10 @@ class StatusSource:
 
     def _find_state(self) -> tuple[State, str | None, str | None]:
         """Return the state, and any reason for taking no tasks with its remedy."""
-        if not self._resources.api.connected:
-            if url := self._resources.api.foreign_url:
+        if not self._resources.connection.connected:
+            if url := self._resources.connection.member.foreign_url:
                 return "offline", f"another swarm now runs at {url}", "ask its operator for a new join link"
-            if reason := self._resources.api.refusal:
+            if reason := self._resources.connection.member.refusal:
                 return "offline", reason, "the worker waits for an automatic update"
             if not self._summary:
                 return "connecting", None, None
@@ -168,9 +168,9 @@ class StatusSource:
         return "working" if self._machine.leases.working else "idle", None, None
 
     def _summarize(self, usages: Sequence[ProcessUsage]) -> Iterator[str]:
-        settings, api, address = self._settings, self._resources.api, self._resources.identity.address
+        settings, member, address = self._settings, self._resources.connection.member, self._resources.identity.address
         name = self._machine.handshake.hello.name or "a worker"
-        yield f'Joined "{api.settings.swarm.name}" at {api.url} as {name} ({shorten_address(address)}).'
+        yield f'Joined "{member.settings.swarm.name}" at {member.url} as {name} ({shorten_address(address)}).'
         yield f"Limits: {', '.join(_list_limits(settings, self._machine.concurrency.processes, usages))}."
         for rule, hosts in (("only contacts", settings.allow_hosts), ("never contacts", settings.deny_hosts)):
             if hosts:
@@ -183,10 +183,10 @@ class StatusSource:
             yield "Host names that only the proxy can resolve are sent to it unchecked."
         if settings.render:
             yield f"It runs the JavaScript of up to {settings.render_tabs} pages at once in a browser."
-        if api.settings.ethereum is not None:
+        if member.settings.ethereum is not None:
             yield f"Rewards go to {settings.payout or address}."
             yield from advise_on_key(settings, self._resources.identity)
-        if not settings.p2p or settings.roots_only or api.settings.peer is None:
+        if not settings.p2p or settings.roots_only or member.settings.peer is None:
             yield "It connects only to the root, not to peers."
         else:
             yield f"Peers may connect to it on {', '.join(settings.listen) or 'a free port'}."

@@ -19,7 +19,7 @@ from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import PollRequest
 from swarm.protocol.signing import JoinLink
 from swarm.wire import Hello
-from swarm.worker.api.client import open_api_client
+from swarm.worker.api.connection import open_connection
 
 ROOT_HOST = "127.0.0.1"
 RELAY_HOST = "127.0.0.2"  # stands in for ::1, which some test machines lack
@@ -59,7 +59,7 @@ def test_relay_on_another_address_of_localhost_never_sees_the_api_key(scene: Sce
     identity = scene.closing.enter_context(open_identity(directory))
     link = JoinLink(url=f"http://localhost:{root.port}", invite=None, key_id=None)
     join = partial(
-        open_api_client, link, identity, Hello(version=__version__, kinds={"noop": "1"}), directory=directory
+        open_connection, link, identity, Hello(version=__version__, kinds={"noop": "1"}), directory=directory
     )
     resolver = Resolver()
     seen = bytearray()
@@ -72,14 +72,14 @@ def test_relay_on_another_address_of_localhost_never_sees_the_api_key(scene: Sce
         assert b"POST /v1/enrolments" in seen
 
         resolver.address = ROOT_HOST
-        async with join() as api:
+        async with join() as connection:
             resolver.address = RELAY_HOST
-            await api.poll(PollRequest(boot="first", n=1, free=1))
+            await connection.poll(PollRequest(boot="first", n=1, free=1))
 
         async with join() as restarted:
             await restarted.poll(PollRequest(boot="second", n=1, free=1))
-        assert restarted.api_key == api.api_key
-        assert api.api_key.encode() not in seen
+        assert restarted.member.api_key == connection.member.api_key
+        assert connection.member.api_key.encode() not in seen
 
     async def main() -> None:
         trio.socket.set_custom_hostname_resolver(resolver)

@@ -13,7 +13,7 @@ PROJECT = Path(__file__).parents[2]
 LIST = Path(private_interfaces.__file__)
 PACKAGES = ("apps/functions", "apps/programs", "content/serialization")
 #: Those packages also use private methods of our own classes in these modules.
-OWN_MODULES = ("worker/api/client.py", "client/open_jobs.py", "client/client.py", "client/local.py")
+OWN_MODULES = ("client/open_jobs.py", "client/client.py", "client/local.py")
 PRIVATE_NAME = re.compile(r"(?<!\w)_[A-Za-z]\w*")
 DOTTED_NAME = re.compile(r"[\w.:]+")
 #: These look private, but are documented, are our own, or are not names of Python.

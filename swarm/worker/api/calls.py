@@ -1,6 +1,6 @@
 """Single asynchronous API requests, with a timeout and a response size limit.
 
-Choosing a root and retrying are left to ``swarm.worker.api.enrolment`` and ``swarm.worker.api.client``.
+Choosing a root and retrying are left to ``swarm.worker.api.enrolment`` and ``swarm.worker.api.connection``.
 """
 
 from __future__ import annotations
@@ -8,16 +8,18 @@ from __future__ import annotations
 import ssl
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import aclosing
-from typing import Final, cast
+from typing import Final, TypeVar, cast
 
 import httpx
 import trio
 
-from swarm.client.http import parse_error_response, parse_proxy_error, unreachable
-from swarm.errors import ApiUnreachable
+from swarm.client.http import decode_data, parse_error_response, parse_proxy_error, unreachable
+from swarm.errors import ApiUnreachable, MalformedInput
 from swarm.system.net.error_text import is_untrusted
 from swarm.system.net.proxy import find_proxy
 from swarm.wire import MAX_POLL_BYTES
+
+T = TypeVar("T")
 
 REQUEST_TIMEOUT_S: Final = 10.0
 MAX_RESPONSE_BYTES: Final = MAX_POLL_BYTES
@@ -119,3 +121,11 @@ async def _read_body(response: httpx.Response, url: str) -> bytes:
             raise ApiUnreachable(url, f"the response exceeds {MAX_RESPONSE_BYTES} bytes")
         parts.append(part)
     return b"".join(parts)
+
+
+def decode_response(url: str, body: bytes, response_type: type[T]) -> T:
+    """Decode a response's data, treating a malformed response as no response."""
+    try:
+        return decode_data(body, response_type)
+    except MalformedInput as exc:
+        raise ApiUnreachable(url, f"invalid response: {exc}") from exc

@@ -18,7 +18,7 @@ import random
 import ssl
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlsplit
 
 import attrs
@@ -29,7 +29,6 @@ import trio
 
 from swarm import __version__
 from swarm.client.address import is_https
-from swarm.client.http import decode_data
 from swarm.client.root_urls import RootUrls, check_term
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput, UntrustedSettings
 from swarm.model import FATAL_REFUSALS, Address, RefusalCode
@@ -37,21 +36,20 @@ from swarm.protocol.identity import Identity
 from swarm.protocol.local_proof import create_proof, list_secret_directories
 from swarm.protocol.signing import TRUSTED_INVITE_PREFIX, JoinLink, enrolment_digest, sign_enrolment, verify_settings
 from swarm.protocol.versions import describe_old_root, is_later
-from swarm.system.net.certificates import WrongSwarmKey, find_tls_error, trust_certificates
+from swarm.system.net.certificates import WrongSwarmKey, find_tls_error
 from swarm.system.net.diagnosis import diagnose_error
 from swarm.system.net.error_text import is_untrusted
 from swarm.system.net.interfaces import Scope, get_host_scope
 from swarm.system.net.plain_http import secure_url
 from swarm.system.net.urls import is_same, is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
-from swarm.worker.api.calls import call, pin_address
+from swarm.worker.api.calls import call, decode_response, pin_address
 from swarm.worker.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
 from swarm.worker.api.proxy import create_http_client
 from swarm.worker.api.trust import RootTrust
 
 log = structlog.get_logger()
 
-T = TypeVar("T")
 #: A function that looks up a swarm's root URLs by its key ID.
 FindRootUrls = Callable[[str], Awaitable[tuple[str, ...]]]
 
@@ -168,11 +166,11 @@ def _hash_trusted_invite(invite: str | None) -> str | None:
     return hashlib.sha256(invite.encode()).hexdigest()
 
 
-class ApiMember:
-    """The base of the worker's API client, responsible for settings and the API key.
+class Member:
+    """A worker's place in a swarm: the verified settings, the API key, and the root URL that may receive it.
 
-    See ``open_door`` for the arguments. ``http`` should come from ``create_http_client(trust)``. ``find`` is used only
-    if the worker is not yet enrolled and the link's URL is unreachable.
+    See ``open_connection`` for the arguments. ``http`` should come from ``create_http_client(trust)``. ``find`` is used
+    only if the worker is not yet enrolled and the link's URL is unreachable.
 
     Attributes:
         settings: The swarm's verified settings.
@@ -180,8 +178,7 @@ class ApiMember:
         api_key: The worker's API key.
         url: The current root URL. After joining, it is always a trusted one.
         foreign_url: A URL at which another swarm responded, while no root of this swarm does.
-        awaits_update: Whether a newer root that refuses this version is treated like a root that is down.
-        refusal: The reason, while such a root refuses it.
+        refusal: The reason, while a newer root refuses this version and the worker awaits an update.
         trust: Provides the TLS context for each new connection to a root.
     """
 
@@ -199,15 +196,16 @@ class ApiMember:
         payout: Address,
         http: httpx.AsyncClient,
         rng: random.Random,
+        trust: RootTrust,
         find: FindRootUrls = find_nowhere,
-        trust: RootTrust | None = None,
+        awaits_update: bool = False,
     ) -> None:
-        self.trust = trust or RootTrust(trust_certificates())
+        self.trust = trust
         if link.self_certified and link.key_id is not None:
             self.trust.pin(link.key_id)
         self.url = secure_url(link.url)
         self.foreign_url: str | None = None
-        self.awaits_update = False
+        self._awaits_update = awaits_update
         self.refusal: str | None = None
         self._link = attrs.evolve(link, url=self.url)
         self._may_trust_first_key = _may_trust_first_key(link)
@@ -219,17 +217,17 @@ class ApiMember:
         self._rng = rng
         self._find = find
         self._last_error = "no session yet"
-        self._roots = RootUrls()
+        self.roots = RootUrls()
         #: The latest URL whose certificate turned out to be signed by the swarm key.
         self._self_certified_url: str | None = None
         #: The root URL from the latest gossip announcement.
-        self._announced_url: str | None = None
+        self.announced_url: str | None = None
         #: True if the settings predate an outage, during which the root may have been restored elsewhere.
-        self._settings_are_stale = False
+        self.settings_are_stale = False
         #: True if the key was issued or accepted during this process. A revocation is then final.
         self._key_is_fresh = False
         #: The earliest retry time that the root requested.
-        self._retry_at = -math.inf
+        self.retry_at = -math.inf
 
     # Settings and trust
 
@@ -241,12 +239,12 @@ class ApiMember:
 
     def _candidate_urls(self) -> list[str]:
         """Return the URLs to fetch settings from, in order of preference."""
-        urls = self._roots.list_candidates(self.url, self._link.url, last=self._announced_url)
+        urls = self.roots.list_candidates(self.url, self._link.url, last=self.announced_url)
         return [url for url in urls if self._allows(url)]
 
-    def _trusted_urls(self) -> list[str]:
+    def trusted_urls(self) -> list[str]:
         """Return the candidate URLs that may receive the API key."""
-        return [url for url in self._candidate_urls() if self._roots.is_trusted(url)]
+        return [url for url in self._candidate_urls() if self.roots.is_trusted(url)]
 
     def _trusted_key(self) -> str | None:
         if self._link.key_id is not None:
@@ -273,7 +271,7 @@ class ApiMember:
                 await self._accept_settings(url, response)
             except (ApiUnreachable, UntrustedSettings) as exc:
                 errors[url] = exc
-                self._roots.record_failure(url)
+                self.roots.record_failure(url)
                 if isinstance(exc, UntrustedSettings) or isinstance(find_tls_error(exc), WrongSwarmKey):
                     log.warning("door_untrusted", url=url, reason=str(exc))
             else:
@@ -282,6 +280,13 @@ class ApiMember:
         self.foreign_url = next(foreign, None)
         # Prefer a retryable error, so that an impostor cannot stop the worker while the real root is down.
         raise min(errors.values(), key=lambda error: isinstance(error, UntrustedSettings))
+
+    async def refresh_settings(self) -> None:
+        """Fetch the settings after an outage, or else mark them as stale."""
+        try:
+            await self.fetch_settings()
+        except ApiUnreachable:
+            self.settings_are_stale = True
 
     async def _race_for_settings(self, urls: list[str]) -> tuple[str, bytes | ApiUnreachable]:
         """Request the settings from one URL after another, ``NEXT_URL_DELAY_S`` apart, and return the first outcome."""
@@ -299,10 +304,10 @@ class ApiMember:
                 nursery.start_soon(request, url)
                 await trio.sleep(NEXT_URL_DELAY_S)
         for slower in urls[: urls.index(outcomes[0][0])]:
-            self._roots.record_failure(slower)
+            self.roots.record_failure(slower)
         return outcomes[0]
 
-    async def _fetch_settings_from(self, url: str) -> None:
+    async def fetch_settings_from(self, url: str) -> None:
         url = secure_url(url)
         await self._accept_settings(url, await self._request_settings(url))
 
@@ -348,7 +353,7 @@ class ApiMember:
         The settings matter because a server with a CA's certificate may have relayed them.
         """
         has_shown_key = url is not None and url == self._self_certified_url
-        if (has_shown_key or self.settings.swarm.self_certified) and any(map(is_https, self._roots.signed)):
+        if (has_shown_key or self.settings.swarm.self_certified) and any(map(is_https, self.roots.signed)):
             self.trust.pin(self.key_id)
 
     async def _accept_settings(self, url: str, body: bytes) -> None:
@@ -366,18 +371,18 @@ class ApiMember:
                 url=url,
                 hint="use a join link with a key ID to verify the root",
             )
-        self.settings, self.key_id, self._settings_are_stale = settings, key_id, False
+        self.settings, self.key_id, self.settings_are_stale = settings, key_id, False
         self.foreign_url = None
-        has_moved = url != self._roots.issuer and self._roots.has_left_issuer(settings)
-        self._roots.update(settings)
+        has_moved = url != self.roots.issuer and self.roots.has_left_issuer(settings)
+        self.roots.update(settings)
         self._pin_if_required(url)
         if not self._allows(url):
             raise ApiUnreachable(url, _NEEDS_HTTPS)
         if settings.swarm.term > term:
             await self._drop_old_issuer(url, event="root_restored_elsewhere")
-        elif has_moved and self._roots.is_trusted(url):
+        elif has_moved and self.roots.is_trusted(url):
             await self._drop_old_issuer(url, event="root_found_elsewhere")
-        if self._roots.is_trusted(url):
+        if self.roots.is_trusted(url):
             self.url = url
         await trio.to_thread.run_sync(save_settings, self._directory, body)
 
@@ -393,10 +398,10 @@ class ApiMember:
     async def _drop_old_issuer(self, url: str, *, event: str) -> None:
         """Stop trusting the URL that issued the API key, because the root has left it to another machine."""
         member = read_membership(self._directory)
-        self._roots.issuer = url if self._roots.is_trusted(url) else None
+        self.roots.issuer = url if self.roots.is_trusted(url) else None
         if member is not None and member.key_id == self.key_id:
             log.info(event, url=url)
-            updated = msgspec.structs.replace(member, url=self._roots.issuer)
+            updated = msgspec.structs.replace(member, url=self.roots.issuer)
             await trio.to_thread.run_sync(save_membership, self._directory, updated)
 
     def load_saved_settings(self) -> bool:
@@ -408,11 +413,11 @@ class ApiMember:
         if saved is None or saved[0].swarm.network_id != member.network_id:
             return False
         settings, key_id = saved
-        self.settings, self.key_id, self.api_key, self._settings_are_stale = settings, key_id, member.api_key, True
-        self._roots.update(settings)
+        self.settings, self.key_id, self.api_key, self.settings_are_stale = settings, key_id, member.api_key, True
+        self.roots.update(settings)
         self._pin_if_required()
-        self._roots.issuer = member.url
-        urls = self._trusted_urls()
+        self.roots.issuer = member.url
+        urls = self.trusted_urls()
         if urls:
             self.url = urls[0]
         return bool(urls)
@@ -442,10 +447,10 @@ class ApiMember:
             and trusted_invite in (None, member.trusted_invite)
         )
         if is_reusable and not again and member is not None and member.api_key is not None:
-            self.api_key, self._roots.issuer = member.api_key, member.url
+            self.api_key, self.roots.issuer = member.api_key, member.url
             if await self._reach_trusted_url(url):
-                if url == self._link.url != member.url and self._roots.is_trusted(url):  # the root has a new URL
-                    self._roots.issuer = url
+                if url == self._link.url != member.url and self.roots.is_trusted(url):  # the root has a new URL
+                    self.roots.issuer = url
                     moved = msgspec.structs.replace(member, url=url)
                     await trio.to_thread.run_sync(save_membership, self._directory, moved)
                 if not member.is_trust_settled:
@@ -458,7 +463,7 @@ class ApiMember:
 
     async def _claim_local_trust(self, url: str) -> None:
         """Enrol again with the local proof. If the worker is not the root's user, its saved key stays valid."""
-        if self._needs_local_proof(url) and self._roots.is_trusted(url):
+        if self._needs_local_proof(url) and self.roots.is_trusted(url):
             with contextlib.suppress(ApiError):
                 await self._enrol_and_save(url)
 
@@ -477,7 +482,7 @@ class ApiMember:
                     await trio.sleep(NEW_CHALLENGE_WAIT_S)
                 await self.fetch_settings()
         self.api_key, self._key_is_fresh = enrolled.api_key, True
-        self.url = self._roots.issuer = url
+        self.url = self.roots.issuer = url
         membership = Membership(
             key_id=self.key_id,
             network_id=self.settings.swarm.network_id,
@@ -492,12 +497,12 @@ class ApiMember:
 
     async def _reach_trusted_url(self, url: str) -> bool:
         """Return whether ``url`` is trusted or another trusted URL responds."""
-        if self._roots.is_trusted(url):
+        if self.roots.is_trusted(url):
             return True
-        for candidate in self._trusted_urls():
+        for candidate in self.trusted_urls():
             with contextlib.suppress(ApiUnreachable, UntrustedSettings):
-                await self._fetch_settings_from(candidate)
-                if self._roots.is_trusted(candidate):
+                await self.fetch_settings_from(candidate)
+                if self.roots.is_trusted(candidate):
                     return True
         return False
 
@@ -516,7 +521,7 @@ class ApiMember:
             hello=self._hello,
         )
         body = await call(self._http, "POST", f"{url}/v1/enrolments", api_key=None, body=encode(enrolment))
-        return self._decode(body, Enrolled)
+        return decode_response(self.url, body, Enrolled)
 
     def _needs_local_proof(self, url: str) -> bool:
         return not self._link.invite and is_this_machine(urlsplit(url).hostname or "")
@@ -527,7 +532,7 @@ class ApiMember:
         ``localhost`` has several addresses, and another user may listen on one that the root does not use. The name is
         kept only if a certificate identifies the root, or if the root publishes it and may accept no other.
         """
-        is_published = any(is_same(url, signed) for signed in self._roots.signed)
+        is_published = any(is_same(url, signed) for signed in self.roots.signed)
         if self._needs_local_proof(url) and urlsplit(url).scheme == "http" and not is_published:
             return await pin_address(url)
         return url
@@ -554,7 +559,7 @@ class ApiMember:
             ApiError: The swarm did not admit this worker.
             UntrustedSettings: The settings are not signed by the trusted key.
         """
-        delays = self._retry_delays()
+        delays = self.retry_delays()
         started_at, timeout_s = trio.current_time(), JOIN_TIMEOUT_S
         log.info("joining_began", url=self.url, tries_for_s=JOIN_TIMEOUT_S)
         for attempt in itertools.count(1):
@@ -597,13 +602,19 @@ class ApiMember:
         key_id = self._trusted_key()
         for url in map(secure_url, await self._find(key_id) if key_id is not None else ()):
             with contextlib.suppress(ApiUnreachable, UntrustedSettings):
-                await self._fetch_settings_from(url)
-                if self._roots.is_trusted(url):
+                await self.fetch_settings_from(url)
+                if self.roots.is_trusted(url):
                     log.info("root_found_elsewhere", url=url)
                     return True
         return False
 
     # API key validation
+
+    def record_accepted(self, url: str) -> None:
+        """Record that the root at this URL has accepted the API key."""
+        self.url = url
+        self._key_is_fresh = True
+        self.refusal = None
 
     async def check_key(self) -> bool:
         """Check the API key, and enrol again if it is rejected and enrolling might help.
@@ -619,8 +630,8 @@ class ApiMember:
             await call(self._http, "GET", f"{self.url}/v1/robots", api_key=self.api_key)
         except ApiError as exc:  # an error about the missing origin means that the key was accepted
             if exc.code in _INVALID_KEY_CODES:
-                return await self._handle_rejection(exc)
-            if self._tolerate_refusal(exc):
+                return await self.handle_rejection(exc)
+            if self.tolerate_refusal(exc):
                 return False
             if exc.retry_after_s is not None or exc.status >= httpx.codes.INTERNAL_SERVER_ERROR:
                 raise ApiUnreachable(self.url, str(exc)) from exc
@@ -633,7 +644,7 @@ class ApiMember:
             ApiError: The root rejected this worker.
             ApiUnreachable: The root rejected the key and issued no new one within ``JOIN_TIMEOUT_S``.
         """
-        delays = self._retry_delays()
+        delays = self.retry_delays()
         deadline = trio.current_time() + JOIN_TIMEOUT_S
         was_refused = False
         while True:
@@ -645,13 +656,13 @@ class ApiMember:
                 if not was_refused:
                     return
                 self._last_error = exc.reason
-            retry_at = max(trio.current_time() + next(delays), self._retry_at)
+            retry_at = max(trio.current_time() + next(delays), self.retry_at)
             if retry_at > deadline:
                 message = f"the root rejected this worker's key and did not issue a new one: {self._last_error}"
                 raise ApiUnreachable(self.url, message, hint="try again later")
             await trio.sleep_until(retry_at)
 
-    async def _handle_rejection(self, error: ApiError) -> bool:
+    async def handle_rejection(self, error: ApiError) -> bool:
         """Enrol again if the key is unknown or was revoked before this start, and return whether there is a new key.
 
         Other permanent rejections are raised, and temporary ones set the retry time.
@@ -660,20 +671,20 @@ class ApiMember:
         if error.code == RefusalCode.UNAUTHORIZED or was_revoked_before:
             log.warning("key_not_taken", url=self.url, reason=str(error), instead="enrolling again")
             return await self._enrol_again(error)
-        if self._tolerate_refusal(error):
+        if self.tolerate_refusal(error):
             return False
         if error.code in FATAL_REFUSALS:
             raise error
         self._schedule_retry(error)
         return False
 
-    def _tolerate_refusal(self, error: ApiError) -> bool:
+    def tolerate_refusal(self, error: ApiError) -> bool:
         """Return whether an update can remedy an error. If so, record it and set the retry time."""
         root = str(error.details.get("root"))
-        if not (self.awaits_update and error.code == RefusalCode.VERSION_UNSUPPORTED and is_later(root, __version__)):
+        if not (self._awaits_update and error.code == RefusalCode.VERSION_UNSUPPORTED and is_later(root, __version__)):
             return False
         self.refusal = f"the root runs version {root}, and no longer admits {__version__}"
-        self._retry_at = trio.current_time() + REFUSED_RETRY_S
+        self.retry_at = trio.current_time() + REFUSED_RETRY_S
         return True
 
     async def _enrol_again(self, cause: ApiError) -> bool:
@@ -696,16 +707,9 @@ class ApiMember:
         return True
 
     def _schedule_retry(self, error: ApiError) -> None:
-        self._retry_at = trio.current_time() + min(error.retry_after_s or INITIAL_DELAY_S, MAX_RETRY_AFTER_S)
+        self.retry_at = trio.current_time() + min(error.retry_after_s or INITIAL_DELAY_S, MAX_RETRY_AFTER_S)
 
-    def _decode(self, body: bytes, response_type: type[T]) -> T:
-        """Decode a response's data, treating a malformed response as no response."""
-        try:
-            return decode_data(body, response_type)
-        except MalformedInput as exc:
-            raise ApiUnreachable(self.url, f"invalid response: {exc}") from exc
-
-    def _retry_delays(self) -> Iterator[float]:
+    def retry_delays(self) -> Iterator[float]:
         wait_s, waited_s = INITIAL_DELAY_S, 0.0
         while True:
             yield wait_s * self._rng.uniform(0.5, 1.0)

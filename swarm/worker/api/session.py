@@ -67,7 +67,7 @@ class Session:
         socket: WebSocketConnection,
         push: Callable[[Push], None],
         *,
-        uploading_bytes: Callable[[], int] = lambda: 0,
+        uploading_bytes: Callable[[], int],
     ) -> None:
         self.url = url
         self.ending = trio.Event()
@@ -204,7 +204,7 @@ async def run_session(
     tls: ssl.SSLContext,
     push: Callable[[Push], None],
     opened: Callable[[Session], None],
-    uploading_bytes: Callable[[], int] = lambda: 0,
+    uploading_bytes: Callable[[], int],
 ) -> None:
     """Open a session and run it until the root, an error or the caller sets its ``ending`` event.
 

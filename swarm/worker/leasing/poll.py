@@ -42,7 +42,7 @@ Apply = Callable[[Iterable[Effect]], None]
 
 
 class PollClient(Protocol):
-    """The polling interface of ``swarm.worker.api.client.ApiClient``."""
+    """The polling interface of ``swarm.worker.api.connection.Connection``."""
 
     @property
     def sessions(self) -> int:

@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 from swarm.client.address import is_https
 from swarm.system.process.lazy import import_exclusively
 from swarm.wire import Settings
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.outbox.block_sender import PutBlocks
 
 UPLOAD_TIMEOUT_S: Final = 30.0
@@ -39,27 +39,29 @@ def url_to_multiaddr(url: str) -> str:
     return f"/{protocol}/{host}/tcp/{port}/{parts.scheme}"
 
 
-async def send_bundle(api: ApiClient, bundle: bytes, *, via_session: bool) -> bool:
+async def send_bundle(connection: Connection, bundle: bytes, *, via_session: bool) -> bool:
     """Implement ``SendBundle``, unless results go to a separate IPFS API."""
-    _, is_root = ipfs_address(api.settings, api.url)
+    _, is_root = ipfs_address(connection.member.settings, connection.member.url)
     if is_root:
-        await api.send_bundle(bundle, via_session=via_session)
+        await connection.send_bundle(bundle, via_session=via_session)
     return is_root
 
 
-def open_uploader(api: ApiClient) -> PutBlocks:
+def open_uploader(connection: Connection) -> PutBlocks:
     """Create an uploader for the current endpoint."""
     import_exclusively("swarm.ipfs.kubo")  # it is slow, so the peer may still be importing libp2p
     from swarm.ipfs.kubo import IpfsUploader
 
-    address, is_root = ipfs_address(api.settings, api.url)
+    address, is_root = ipfs_address(connection.member.settings, connection.member.url)
     if not is_root:
         return IpfsUploader(address, api_key=None, timeout_s=UPLOAD_TIMEOUT_S)
     return IpfsUploader(
-        url_to_multiaddr(api.url),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
-        api_key=api.api_key,
+        url_to_multiaddr(
+            connection.member.url
+        ),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
+        api_key=connection.member.api_key,
         timeout_s=UPLOAD_TIMEOUT_S,
         is_root=True,
-        path=urlsplit(api.url).path,
-        key_id=api.trust.key_id if is_https(api.url) else None,
+        path=urlsplit(connection.member.url).path,
+        key_id=connection.member.trust.key_id if is_https(connection.member.url) else None,
     )

@@ -18,8 +18,8 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
         asked_at.append(trio.current_time())
         return CreditView(tasks=int(trio.current_time() > 20), time_s=0, name=name)
 
-    api = SimpleNamespace(connected=True, sessions=1, update_credit=update_credit)
-    watch = CreditWatch(api, "Ada", counters)
+    connection = SimpleNamespace(connected=True, sessions=1, api=SimpleNamespace(update_credit=update_credit))
+    watch = CreditWatch(connection, "Ada", counters)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(watch.run)
         await trio.sleep(10)
@@ -33,17 +33,17 @@ async def test_the_last_result_is_counted_and_an_idle_worker_stops_asking(autoju
 
 async def test_refusal_is_logged_once_and_the_next_session_asks_again(autojump_clock):
     async def update_credit(name):
-        if api.sessions == 1:
+        if connection.sessions == 1:
             raise ApiError("forbidden", "this name is hidden", status=403)
         return CreditView(tasks=0, time_s=0, name=name)
 
-    api = SimpleNamespace(connected=True, sessions=1, update_credit=update_credit)
-    watch = CreditWatch(api, "Ada", SimpleNamespace(tasks_done=1))
+    connection = SimpleNamespace(connected=True, sessions=1, api=SimpleNamespace(update_credit=update_credit))
+    watch = CreditWatch(connection, "Ada", SimpleNamespace(tasks_done=1))
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch.run)
             await trio.sleep(600)
-            api.sessions = 2
+            connection.sessions = 2
             await trio.sleep(5)
             nursery.cancel_scope.cancel()
 

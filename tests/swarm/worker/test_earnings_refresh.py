@@ -14,9 +14,10 @@ def test_earnings_are_refreshed_once_after_the_last_task():
     async def fetch():
         asked_at.append(trio.current_time())
 
-    api = SimpleNamespace(connected=True, settings=SimpleNamespace(ethereum=object()), fetch_earnings=fetch)
+    member = SimpleNamespace(settings=SimpleNamespace(ethereum=object()))
+    connection = SimpleNamespace(connected=True, member=member, api=SimpleNamespace(fetch_earnings=fetch))
     counters = SimpleNamespace(tasks_done=0)
-    resources = SimpleNamespace(api=api)
+    resources = SimpleNamespace(connection=connection)
     unused = dict.fromkeys(["settings", "machine", "p2p", "root_peer", "cache", "cap", "storage", "credit"])
     source = StatusSource(resources=resources, counters=counters, clock=trio.current_time, **unused)
 

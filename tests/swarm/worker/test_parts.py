@@ -434,9 +434,9 @@ def test_idle_reason() -> None:
 
 async def test_idle_log_asks_for_a_new_link_if_another_swarm_has_the_url(autojump_clock: MockClock) -> None:
     machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
-    api = SimpleNamespace(connected=False, foreign_url="https://root.example")
+    connection = SimpleNamespace(connected=False, member=SimpleNamespace(foreign_url="https://root.example"))
     with capture_logs() as lines, trio.move_on_after(1.5 * IDLE_LOG_INTERVAL_S):
-        await log_idle(machine, api, clock=trio.current_time)
+        await log_idle(machine, connection, clock=trio.current_time)
     assert [(line["reason"], line["todo"]) for line in lines] == [
         ("another swarm now runs at https://root.example", "ask its operator for a new join link")
     ]
@@ -446,9 +446,9 @@ async def test_idle_log_suggests_doctor_if_root_is_unreachable(autojump_clock: M
     machine = StateMachine(boot="boot-one", hello=Hello(version="1", kinds={}), instance="alice", now=0.0)
     with capture_logs() as lines:
         for is_connected in (True, False):
-            api = SimpleNamespace(connected=is_connected, foreign_url=None, refusal=None)
+            connection = SimpleNamespace(connected=is_connected, member=SimpleNamespace(foreign_url=None, refusal=None))
             with trio.move_on_after(1.5 * IDLE_LOG_INTERVAL_S):
-                await log_idle(machine, api, clock=trio.current_time)
+                await log_idle(machine, connection, clock=trio.current_time)
     online, offline = lines
     assert "todo" not in online
     assert "swarm doctor" in offline["todo"]

@@ -21,16 +21,18 @@ async def test_cause_is_logged_once_and_only_while_the_api_works(autojump_clock:
     port = free_port()
     root = PeerSettings(id="root", addrs=(f"/ip4/127.0.0.1/tcp/{port}",), ipfs=None, topic="tasks")
     settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(self_certified=False, roots=("root", "other-root")))
-    api: Any = SimpleNamespace(url=f"http://127.0.0.1:{port}", settings=settings, connected=False)
+    connection: Any = SimpleNamespace(
+        member=SimpleNamespace(url=f"http://127.0.0.1:{port}", settings=settings), connected=False
+    )
     transports = {"bob": "direct"}
     p2p: Any = SimpleNamespace(peer=SimpleNamespace(describe_transports=lambda: transports))
-    watch = RootPeerWatch(api, p2p)
+    watch = RootPeerWatch(connection, p2p)
 
     with capture_logs() as logs:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch.run)
             await trio.sleep(2 * WARN_AFTER_S)
-            api.connected = True
+            connection.connected = True
             await trio.sleep(WARN_AFTER_S - 2 * CHECK_INTERVAL_S)
             assert not logs
 
@@ -53,5 +55,5 @@ def test_a_proxy_that_httpx_rejects_does_not_end_the_worker(monkeypatch) -> None
     monkeypatch.setattr("swarm.worker.root_peer.ApiHttp", Mock(side_effect=ImportError("socksio is not installed")))
     root = PeerSettings(id="root", addrs=(), ipfs=None, topic="tasks")
     settings = SimpleNamespace(peer=root, swarm=SimpleNamespace(self_certified=False))
-    api: Any = SimpleNamespace(url=f"http://127.0.0.1:{free_port()}", settings=settings)
-    assert RootPeerWatch(api, None)._diagnose(root) == Cause.PEER_HANDSHAKE.describe()
+    connection: Any = SimpleNamespace(member=SimpleNamespace(url=f"http://127.0.0.1:{free_port()}", settings=settings))
+    assert RootPeerWatch(connection, None)._diagnose(root) == Cause.PEER_HANDSHAKE.describe()

@@ -159,7 +159,7 @@ async def running_worker(
             executors.add_built_in(crawler.executors)
             resources = Resources(
                 identity=ALICE,
-                api=api,
+                connection=api,
                 journal=journal,
                 blocks=BlockStore(path / "blocks", max_bytes=settings.get("max_disk_bytes", 10**9)),
                 executors=executors,
@@ -285,11 +285,11 @@ async def test_a_batch_that_waits_for_a_reservation_blocks_no_other_job(
 
 
 async def test_other_reservations_delay_an_upload_for_a_minute(autojump_clock: MockClock) -> None:
-    async def refuse(_path: str, _body: bytes) -> bytes:
+    async def refuse(*_):
         raise ApiError(RefusalCode.RATE_LIMITED, "ask again")
 
     with trio.fail_after(61):
-        assert await ApiClient.reserve_space(SimpleNamespace(_post=refuse, _spare_bytes=0), "task", 1)
+        assert await ApiClient.reserve_space(SimpleNamespace(send=refuse, _spare_bytes=0), "task", 1)
 
 
 async def test_completed_task_appears_in_metrics(tmp_path: Path, api: MemoryApi, ipfs: MemoryIpfs) -> None:

@@ -18,6 +18,7 @@ from swarm.apps.crawler.web.guard import Guard
 from swarm.apps.crawler.worker.limiter import RequestLimiter
 from swarm.apps.crawler.worker.network_check import NetworkCheck, probe_host
 from swarm.apps.crawler.worker.rendering import SharedBrowser, open_shared_browser
+from swarm.apps.crawler.worker.robots import fetch_rules
 from swarm.apps.crawler.worker.signing_key import keep_published
 from swarm.apps.crawler.worker.site_check import SiteCheck
 from swarm.apps.crawler.worker.tools import PageTools, fetcher_for
@@ -88,7 +89,7 @@ class Crawler(WorkerApplication):
         first_parser = self._parser_process
         self._parser_process = None  # a later attempt starts its own
         guard = Guard(allow_private=settings.allow_private, allow_unresolved=settings.allow_unresolved)
-        network = NetworkCheck(partial(probe_host, guard), api.robots)
+        network = NetworkCheck(partial(probe_host, guard), partial(fetch_rules, api))
         async with (
             fetcher_for(settings, identity, api) as fetcher,
             open_parser(first=first_parser) as parser,

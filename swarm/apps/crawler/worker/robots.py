@@ -15,14 +15,34 @@ import attrs
 import trio
 
 from swarm.errors import ApiError, ApiUnreachable
-from swarm.wire.fetching import MAX_DOWNLOADED_RULES_CHARS, MAX_ROBOTS_ORIGINS, RobotsAnswer
+from swarm.wire import ProxiedRobotsRequest, encode
+from swarm.wire.fetching import (
+    MAX_DOWNLOADED_RULES_CHARS,
+    MAX_ROBOTS_ORIGINS,
+    RobotsAnswer,
+    RobotsBatchRequest,
+    RobotsBatchResponse,
+)
 from swarm.worker.api.client import ApiClient
 
+#: The root may have to fetch robots.txt first.
+_TIMEOUT_S: Final = 30.0
 #: The time for the other tasks from the same poll to join a batch.
 _COLLECT_S: Final = 0.005
 _BATCH_INTERVAL_S: Final = 0.05
 #: Keeps a request within the size that the root accepts.
 _MAX_BATCH_CHARS: Final = 256 * 1024
+
+
+async def fetch_rules(api: ApiClient, origin: str) -> RobotsAnswer:
+    """Return an origin's rules for the swarm's user agent. The ``ApiError`` may be ``robots_unavailable``."""
+    return await api.fetch("GET", "/v1/robots", RobotsAnswer, params={"origin": origin}, timeout_s=_TIMEOUT_S)
+
+
+async def fetch_proxied_rules(api: ApiClient, origin: str, proxy: str) -> RobotsAnswer:
+    """Return an origin's rules like ``fetch_rules``, fetched through a job's proxy."""
+    request = encode(ProxiedRobotsRequest(origin=origin, proxy=proxy))
+    return await api.fetch("POST", "/v1/robots", RobotsAnswer, body=request, timeout_s=_TIMEOUT_S)
 
 
 @attrs.define
@@ -48,7 +68,7 @@ class RobotsClient:
         self._sent_at = -math.inf
 
     async def get_rules(self, origin: str, download: Callable[[], Awaitable[str | None]] | None = None) -> RobotsAnswer:
-        """Return an origin's rules, like ``ApiClient.robots``. The caller must set a timeout.
+        """Return an origin's rules, like ``fetch_rules``. The caller must set a timeout.
 
         Args:
             origin: ``scheme://host[:port]``.
@@ -74,9 +94,10 @@ class RobotsClient:
     async def _run(self, batch: _Batch) -> None:
         try:
             await self._collect(batch)
-            response = await self._api.robots_batch(
-                tuple(batch.origins), can_download=batch.can_download, downloaded=batch.downloaded
+            request = RobotsBatchRequest(
+                origins=tuple(batch.origins), can_download=batch.can_download, downloaded=batch.downloaded
             )
+            response = await self._api.send("/v1/robots/batch", request, RobotsBatchResponse, timeout_s=_TIMEOUT_S)
         except (ApiError, ApiUnreachable) as exc:
             batch.results.update(dict.fromkeys(batch.origins, exc))
         else:

@@ -10,6 +10,7 @@ import trio
 from swarm.apps.crawler.web.signature import RequestSigner, signer_for
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.identity import Identity
+from swarm.wire import encode
 from swarm.worker.api.client import ApiClient
 
 #: The interval for renewing the proof that the key is in use. A proof is valid for a week.
@@ -24,7 +25,7 @@ log = structlog.get_logger()
 
 def request_signer(identity: Identity, api: ApiClient) -> RequestSigner | None:
     """Return the current request signer, or None if the swarm does not sign requests."""
-    swarm = api.settings.swarm
+    swarm = api.member.settings.swarm
     if swarm.signature_agent is None:
         return None
     return signer_for(identity.peer_seed, swarm.signature_agent, swarm.signature_agent_form)
@@ -36,7 +37,7 @@ async def keep_published(identity: Identity, api: ApiClient) -> None:
     due = 0.0
     while True:
         signer = request_signer(identity, api)
-        current = signer, api.api_key  # a new API key means that the root has lost the signing key too
+        current = signer, api.member.api_key  # a new API key means that the root has lost the signing key too
         if signer is not None and (current != published or trio.current_time() >= due):
             delay_s = await _publish(api, signer)
             published, due = current, trio.current_time() + delay_s
@@ -46,7 +47,7 @@ async def keep_published(identity: Identity, api: ApiClient) -> None:
 async def _publish(api: ApiClient, signer: RequestSigner) -> float:
     """Send the key to the root, and return the delay before it should be sent again."""
     try:
-        await api.publish_signing_key(signer.prove())
+        await api.call("PUT", "/v1/signing-key", body=encode(signer.prove()))
     except ApiUnreachable:
         return CHECK_INTERVAL_S
     except ApiError as exc:

@@ -17,13 +17,14 @@ from swarm.apps.crawler.web.own_request import PLAIN
 from swarm.apps.crawler.worker.cookies import SharedCookies
 from swarm.apps.crawler.worker.limiter import RequestLimiter
 from swarm.apps.crawler.worker.rendering import SharedBrowser
-from swarm.apps.crawler.worker.robots import RobotsClient
+from swarm.apps.crawler.worker.robots import RobotsClient, fetch_proxied_rules
 from swarm.apps.crawler.worker.signing_key import request_signer
 from swarm.executors.base import Capture, Conditions, NegotiatingFetch, TaskFailed, Tools
 from swarm.model import PURPOSE_KINDS
 from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant
-from swarm.wire import REQUEST_DIGEST_KEY
+from swarm.wire import REQUEST_DIGEST_KEY, CookieUpdate, LoginSession, SessionRequest
+from swarm.wire.fetching import CookiesSaved
 from swarm.worker.api.client import ApiClient
 from swarm.worker.application import Services
 from swarm.worker.settings import WorkerSettings
@@ -61,7 +62,7 @@ def fetcher_for(settings: WorkerSettings, identity: Identity, api: ApiClient) ->
         limits,
         robots=get_rules,
         delegating_robots=None if is_restricted else get_rules,
-        proxied_robots=api.proxied_robots,
+        proxied_robots=partial(fetch_proxied_rules, api),
         worker=identity.address,
         signer=partial(request_signer, identity, api),
     )
@@ -107,8 +108,8 @@ class PageTools:
         fetch: Callable[..., Awaitable[Capture]] = partial(self._fetch, grant.fence, **options, **shared)
         cookies = renderer = None
         if task.cookies is not None:
-            api, watch = self._services.api, self._get_watch(task.job)
-            cookies = SharedCookies(grant, api.save_cookies, api.get_login_session, losses=tools.losses, watch=watch)
+            watch = self._get_watch(task.job)
+            cookies = SharedCookies(grant, self._save_cookies, self._fetch_login, losses=tools.losses, watch=watch)
             fetch = partial(cookies.fetch, fetch)
         fetch = NegotiatingFetch(fetch)
         if browser is not None:
@@ -157,6 +158,13 @@ class PageTools:
         """Stop an execution whose lease has expired, for example during a root outage or system suspend."""
         if overdue := self._services.machine.leases.check_before_fetch(fence, self._services.clock()):
             self._services.apply(overdue)
+
+    async def _save_cookies(self, task: str, update: CookieUpdate) -> int:
+        """Update the cookie jar of a task's job, and return the number of cookies that it had to drop."""
+        return (await self._services.api.send(f"/v1/tasks/{task}/cookies", update, CookiesSaved)).dropped
+
+    async def _fetch_login(self, task: str, request: SessionRequest) -> LoginSession:
+        return await self._services.api.send(f"/v1/tasks/{task}/session", request, LoginSession)
 
     def _create_watch(self, _job: str) -> LoginWatch:
         from swarm.apps.crawler.worker.login_watch import LoginWatch

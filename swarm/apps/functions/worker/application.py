@@ -64,7 +64,6 @@ class Functions(WorkerApplication):
             on_received=services.counters.add_downloaded,
             start_soon=start_soon,
             preparations=services.preparations,
-            python_api=services.api,
             fetcher=Fetcher(services.api, services.input_cache, lambda: services.p2p.peer, start_soon),
         )
 

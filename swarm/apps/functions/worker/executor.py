@@ -35,9 +35,9 @@ from swarm.apps.functions.worker.process import (
     create_layers,
     link_layers,
 )
-from swarm.apps.functions.worker.python_downloads import PythonApi, PythonDownloads, list_downloadable
+from swarm.apps.functions.worker.python_downloads import PythonDownloads, list_downloadable
 from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_installed_versions
-from swarm.apps.functions.worker.relay import OutputApi, Relay, RelayCapture
+from swarm.apps.functions.worker.relay import Relay, RelayCapture, send_live_output
 from swarm.apps.functions.worker.sandbox import GPU, NETWORK, Sandbox
 from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
@@ -53,6 +53,7 @@ from swarm.model import Cid, JobId, Reason
 from swarm.system.process.retention import delete_tree
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import TaskBody
+from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import measure_tree
 from swarm.worker.preparations import Preparations
@@ -109,7 +110,7 @@ class CodeExecutor(FunctionExecutor):
         self._variables: Final = variables
         self._environments: Environments | None = None
         self._installed: InstalledPackages | None = None
-        self._api: OutputApi | None = None
+        self._api: ApiClient | None = None
         self._address: str | None = None
         self._traffic: Traffic | None = None
         self._preparations = Preparations()
@@ -122,14 +123,13 @@ class CodeExecutor(FunctionExecutor):
         self,
         cache: InputCache,
         withdraw_label: Callable[[str], None],
-        api: OutputApi,
+        api: ApiClient,
         address: str,
         *,
         traffic: Traffic | None,
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
         preparations: Preparations,
-        python_api: PythonApi,
         fetcher: Fetcher | None = None,
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
@@ -148,7 +148,7 @@ class CodeExecutor(FunctionExecutor):
             lambda version: withdraw_label(PYTHON_LABEL_PREFIX + version),
             start_soon,
             preparations,
-            downloads=PythonDownloads(self._builds, python_api, commands),
+            downloads=PythonDownloads(self._builds, api, commands),
         )
 
     async def _run(self, call: Call, task: TaskBody, tools: Tools) -> UrlOutcome:
@@ -347,10 +347,10 @@ def _list_pythons(variables: Mapping[str, str]) -> tuple[list[str], dict[str, Bu
     return sorted([*installed, *builds]), builds
 
 
-def _attach_tail(api: OutputApi, task: TaskBody, child: ChildProcess) -> None:
+def _attach_tail(api: ApiClient, task: TaskBody, child: ChildProcess) -> None:
     async def send(tail: str) -> None:
         with suppress(ApiError, ApiUnreachable):  # the report has the output too
-            await api.send_live_output(task.id, NewOutput(tail=tail))
+            await send_live_output(api, task.id, NewOutput(tail=tail))
 
     assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs
     child.output.send_tail = send

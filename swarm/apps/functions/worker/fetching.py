@@ -69,11 +69,11 @@ class Fetcher:
         return scope
 
     async def fetch_input_permit(self, _task: TaskId, cid: Cid, /) -> Permit:
-        return decode(await self._api._call("GET", f"{ROUTE}/{cid}"), Permit)
+        return decode(await self._api.call("GET", f"{ROUTE}/{cid}"), Permit)
 
     async def fetch_input_block(self, _task: TaskId, cid: Cid, block: Cid, /) -> bytes:
         try:
-            return await self._api._call("GET", f"{ROUTE}/{cid}/{block}", timeout_s=_TIMEOUT_S)
+            return await self._api.call("GET", f"{ROUTE}/{cid}/{block}", timeout_s=_TIMEOUT_S)
         except ApiError as exc:
             raise SwarmError("it changed while it was being sent") from exc
 
@@ -92,7 +92,7 @@ class Fetcher:
         request = _REQUESTS.decode(data)
         if isinstance(request, Query):
             async with self._queries:
-                answer = await self._api._call("POST", ROUTE, body=data, timeout_s=_TIMEOUT_S)
+                answer = await self._api.call("POST", ROUTE, body=data, timeout_s=_TIMEOUT_S)
             await stream.send_all(answer)
             return
         if request.node.content is None:

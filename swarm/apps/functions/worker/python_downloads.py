@@ -6,9 +6,9 @@ import gzip
 import hashlib
 import sys
 import zlib
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import attrs
 import trio
@@ -18,6 +18,7 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.installer.python import Build, list_local_builds
 from swarm.model import RefusalCode
 from swarm.system.process.inventory import has_lost_files, record_files
+from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.cache import Workspace
 from swarm.worker.inputs.root import PATIENCE_S
 from swarm.worker.inputs.trees import record_size
@@ -37,10 +38,8 @@ class PythonUnavailable(Exception):
     """A version of Python cannot be had, and another attempt would not help."""
 
 
-class PythonApi(Protocol):
-    """The part of ``swarm.worker.api.client.ApiClient`` that downloads Python."""
-
-    async def download_python(self, sha256: str, receive: Callable[[bytes], Awaitable[None]], /) -> None: ...
+#: The root may have to download it first.
+_ROOT_TIMEOUT_S: Final = 600.0
 
 
 def list_downloadable(variables: Mapping[str, str]) -> dict[str, Build]:
@@ -59,7 +58,7 @@ class PythonDownloads:
     """
 
     builds: Mapping[str, Build]
-    api: PythonApi
+    api: ApiClient
     commands: Commands
 
     def locate(self, version: str, directory: Path) -> Path:
@@ -129,7 +128,7 @@ class PythonDownloads:
                 await workspace.measure()
 
         with archive.open("wb") as file:
-            await self.api.download_python(build.sha256, receive)
+            await self.api.download(f"/install/python/{build.sha256}", receive, timeout_s=_ROOT_TIMEOUT_S)
 
 
 def _hash_content(archive: Path) -> str | None:

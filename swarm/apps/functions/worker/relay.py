@@ -6,8 +6,9 @@ import contextlib
 import os
 import socket
 import zlib
+from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import msgspec
 import trio
@@ -18,7 +19,7 @@ from swarm.apps.functions.output import PIPE_BYTES
 from swarm.content.call_reports import decode_report, encode_report
 from swarm.content.capture import TaskDeclined
 from swarm.content.manifest import MAX_OUTPUT_BLOCKS, Relayed, RelayedOutput
-from swarm.content.transcripts import MAX_PIECE_BYTES, Channel, NewOutput, Piece, Transcript
+from swarm.content.transcripts import MAX_PIECE_BYTES, Channel, NewOutput, OutputReceipt, Piece, Transcript
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.executors.base import Tools
 from swarm.executors.details import clean
@@ -27,6 +28,7 @@ from swarm.ipfs.file_archive import list_cuts
 from swarm.model import TaskId
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import MAX_REPORT_BYTES
+from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.root import PATIENCE_S, RETRY_S
 from swarm.worker.traffic import Traffic
 
@@ -37,18 +39,15 @@ LIVE_INTERVAL_S: Final = 1.0
 IDLE_INTERVAL_S: Final = 3.0
 
 
-class OutputApi(Protocol):
-    """The part of ``swarm.worker.api.client.ApiClient`` that sends output."""
-
-    async def send_live_output(self, task: TaskId, output: NewOutput) -> bool: ...
-
-    async def upload_output(self, task: TaskId, block: bytes) -> None: ...
+async def send_live_output(api: ApiClient, task: TaskId, output: NewOutput) -> bool:
+    """Send a running call's new output, and return whether the root has accepted it."""
+    return (await api.send(f"/v1/tasks/{task}/live-output", output, OutputReceipt)).is_accepted
 
 
 class Relay:
     """The sender of one attempt's output."""
 
-    def __init__(self, api: OutputApi, task: TaskId, traffic: Traffic | None = None) -> None:
+    def __init__(self, api: ApiClient, task: TaskId, traffic: Traffic | None = None) -> None:
         self._traffic: Final = traffic
         self.transcript = Transcript()
         self._api: Final = api
@@ -66,7 +65,7 @@ class Relay:
             output = NewOutput(pieces if is_accepted else ())
             try:
                 with self._reserve(sum(len(piece.data) for piece in output.pieces)):
-                    is_accepted = await self._api.send_live_output(self._task, output)
+                    is_accepted = await send_live_output(self._api, self._task, output)
             except (ApiError, ApiUnreachable, TaskDeclined):  # the result has all of the output
                 is_accepted = False
             if is_accepted:
@@ -145,12 +144,14 @@ class Relay:
         return contextlib.nullcontext() if self._traffic is None else self._traffic.reserve_upload(size_bytes)
 
     async def _upload_block(self, block: bytes) -> None:
+        upload = partial(self._api.post, f"/v1/tasks/{self._task}/output", content_type="application/octet-stream")
         deadline = trio.current_time() + PATIENCE_S
         while trio.current_time() < deadline:
             with contextlib.suppress(ApiUnreachable):
-                return await self._api.upload_output(self._task, block)
+                await upload(block)
+                return
             await trio.sleep(RETRY_S)
-        return await self._api.upload_output(self._task, block)
+        await upload(block)
 
 
 def _read_if_small(path: Path, max_bytes: int) -> bytes | None:

@@ -16,7 +16,7 @@ from swarm import __version__
 from swarm.cli.worker.update.failures import Failure, read_failure, save_failure
 from swarm.errors import SwarmError, UnreachableError
 from swarm.protocol.signing import JoinLink
-from swarm.worker.api.client import ApiClient
+from swarm.worker.api.connection import Connection
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.upgrade_notice import SignedScript, build_link, fetch_script, is_upgrade
@@ -57,14 +57,14 @@ class UpdateWatch:
     _last_warning: Failure | None = None
     _has_seen_replacement: bool = False
 
-    async def wait(self, api: ApiClient, machine: StateMachine, directory: Path) -> None:
+    async def wait(self, connection: Connection, machine: StateMachine, directory: Path) -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_joining, machine)
             while self.update is None:
-                await self._wait_for_turn(api)
+                await self._wait_for_turn(connection)
                 self.update = await trio.to_thread.run_sync(
                     self.check,
-                    build_link(api.url, api.key_id, api.settings.swarm),
+                    build_link(connection.member.url, connection.member.key_id, connection.member.settings.swarm),
                     directory,
                     abandon_on_cancel=True,  # type: ignore[call-arg]  # outdated trio stubs
                 )
@@ -72,15 +72,15 @@ class UpdateWatch:
         self.say(f"Updating to version {self.update.script.version} once the running tasks have finished.")
         machine.throttle.hold("waiting to update")
         # Without a root, results stay in the journal, and the new version delivers them.
-        await _wait_until(lambda: not machine.leases.working and not (api.connected and machine.leases))
+        await _wait_until(lambda: not machine.leases.working and not (connection.connected and machine.leases))
 
     async def _report_joining(self, machine: StateMachine) -> None:
         await _wait_until(lambda: _has_joined(machine))
         await trio.to_thread.run_sync(self.on_joined)
 
-    async def _wait_for_turn(self, api: ApiClient) -> None:
+    async def _wait_for_turn(self, connection: Connection) -> None:
         """Wait until the root seems newer, and then for a random time, so that workers do not download at once."""
-        await _wait_until(lambda: _seems_outdated(api), _CHECK_INTERVAL_S)
+        await _wait_until(lambda: _seems_outdated(connection), _CHECK_INTERVAL_S)
         delay_s = random.uniform(0, self.settings.update_delay_s)  # noqa: S311 -- only used for jitter
         with trio.move_on_after(_CHECK_INTERVAL_S + delay_s):
             # After another worker's update there is nothing to download, and new children would run that version.
@@ -117,17 +117,19 @@ def report_failure(directory: Path, failure: Failure) -> bool:
     return save_failure(directory, failure)
 
 
-async def wait_for_trial(api: ApiClient, machine: StateMachine, _directory: Path) -> None:
+async def wait_for_trial(connection: Connection, machine: StateMachine, _directory: Path) -> None:
     """Take no tasks, and wait until the root has responded to a poll."""
     machine.throttle.hold("trying a new version")
     with trio.move_on_after(TRIAL_TIMEOUT_S):
         await _wait_until(lambda: _has_joined(machine))
         return
-    raise UnreachableError(api.url, "it did not respond to this version")
+    raise UnreachableError(connection.member.url, "it did not respond to this version")
 
 
-def _seems_outdated(api: ApiClient) -> bool:
-    return api.refusal is not None or is_upgrade(api.settings.swarm.versions.get("root", __version__))
+def _seems_outdated(connection: Connection) -> bool:
+    return connection.member.refusal is not None or is_upgrade(
+        connection.member.settings.swarm.versions.get("root", __version__)
+    )
 
 
 def _has_joined(machine: StateMachine) -> bool:

@@ -70,7 +70,9 @@ async def test_session_is_tunnelled_if_the_proxy_allows_it(
     with open_site({}) as root, tunnel(root.port, status) as (proxy, requests):
         monkeypatch.setenv("HTTP_PROXY", proxy)
         with pytest.raises(NoWebSocket):
-            await run_session("http://root.example", "key", tls=tls, push=lambda _: None, opened=lambda _: None)
+            await run_session(
+                "http://root.example", "key", tls=tls, push=lambda _: None, opened=lambda _: None, uploading_bytes=int
+            )
 
     assert requests[0].startswith(b"CONNECT root.example:80 ")
     assert root.paths == paths

@@ -41,7 +41,7 @@ class SilentSocket:
 
 def open_silent_session(push_interval_s: float = math.inf) -> Session:
     socket: Any = SilentSocket(push_interval_s)
-    return Session("http://root.invalid", socket, print)
+    return Session("http://root.invalid", socket, print, uploading_bytes=int)
 
 
 @pytest.mark.parametrize(("push_interval_s", "waited_s"), [(math.inf, RESPONSE_TIMEOUT_S), (7.0, MAX_RESPONSE_WAIT_S)])

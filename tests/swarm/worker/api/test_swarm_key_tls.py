@@ -83,10 +83,13 @@ def upload(url: str) -> None:
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
 async def test_worker_needs_only_the_link(alice: Identity, tmp_path: Path, host: str) -> None:
-    async with open_root(create_context(SEED, tmp_path), host=host) as root, connect(root, alice, tmp_path) as api:
-        assert (await api.poll(poll_request())).n == 1
+    async with (
+        open_root(create_context(SEED, tmp_path), host=host) as root,
+        connect(root, alice, tmp_path) as connection,
+    ):
+        assert (await connection.poll(poll_request())).n == 1
         assert len(root.polls) == 1
-        uploader = open_uploader(api)
+        uploader = open_uploader(connection)
         await trio.to_thread.run_sync(uploader.put_blocks, [BLOCK])
         uploader.close()
         assert "/api/v0/dag/import" in root.requested_paths
@@ -162,19 +165,26 @@ def test_link_says_that_the_root_runs_with_tls() -> None:
 
 async def test_reconnection_is_verified(alice: Identity, tmp_path: Path) -> None:
     context = create_context(SEED, tmp_path)
-    async with open_root(context) as root, connect(root, alice, tmp_path) as api:
-        await api.wait_joined()
+    async with open_root(context) as root, connect(root, alice, tmp_path) as connection:
+        await connection.wait_joined()
         load_certificate(context, OTHER_SEED, tmp_path)
         with pytest.raises(ApiUnreachable, match="not signed by the swarm key"):
-            await run_session(root.url, "secret", tls=api.trust.context, push=lambda _: None, opened=lambda _: None)
+            await run_session(
+                root.url,
+                "secret",
+                tls=connection.member.trust.context,
+                push=lambda _: None,
+                opened=lambda _: None,
+                uploading_bytes=int,
+            )
         assert "secret" not in root.received_keys
 
 
 async def test_worker_abandons_its_plain_url_when_the_root_turns_to_tls(alice: Identity, tmp_path: Path) -> None:
     async with open_stub_server() as plain, open_root(create_context(SEED, tmp_path)) as root:
         plain.seed = SEED
-        async with connect(plain, alice, tmp_path) as api:
-            root.keys.add(api.api_key)
+        async with connect(plain, alice, tmp_path) as connection:
+            root.keys.add(connection.member.api_key)
         root.root_urls = (plain.url,)
         root.refuse["/v1/session"] = (503, "shutting_down")
         plain.requested_paths.clear()
@@ -265,7 +275,9 @@ async def test_queue_enrols_and_polls(tmp_path: Path) -> None:
 async def test_requests_to_sites_do_not_trust_the_swarm_key(tmp_path: Path) -> None:
     async with open_root(create_context(SEED, tmp_path)) as root:
         await trio.to_thread.run_sync(get_settings, f"{root.url}#{KEY_ID}")
-        session = partial(run_session, root.url, "secret", push=lambda _: None, opened=lambda _: None)
+        session = partial(
+            run_session, root.url, "secret", push=lambda _: None, opened=lambda _: None, uploading_bytes=int
+        )
         with pytest.raises(ApiUnreachable, match="unable to get local issuer"):
             await session(tls=trusted_cas())
 

@@ -10,7 +10,7 @@ import trio
 from swarm.apps.crawler.worker.robots import RobotsClient
 from swarm.errors import ApiError
 from swarm.wire.base import ErrorBody
-from swarm.wire.fetching import RobotsAnswer, RobotsBatchResponse
+from swarm.wire.fetching import RobotsAnswer, RobotsBatchRequest, RobotsBatchResponse
 
 
 class Root:
@@ -20,12 +20,12 @@ class Root:
         self.error = error
         self.batch_sizes: list[int] = []
 
-    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
-        self.batch_sizes.append(len(origins))
+    async def send(self, _path: str, request: RobotsBatchRequest, *_: Any, **_options: Any) -> RobotsBatchResponse:
+        self.batch_sizes.append(len(request.origins))
         await trio.sleep(1)
         if self.error:
             raise self.error
-        ready = set(origins) - {"broken", "slow" if trio.current_time() < 3 else ""}
+        ready = set(request.origins) - {"broken", "slow" if trio.current_time() < 3 else ""}
         errors = {"broken": ErrorBody(code="robots_unavailable", message="HTTP 503")}
         rules = {origin: RobotsAnswer(origin=origin, rules=origin, fresh_s=60) for origin in ready}
         return RobotsBatchResponse(rules=rules, errors=errors)
@@ -75,10 +75,10 @@ class DelegatingRoot(Root):
         super().__init__()
         self.delegated: set[str] = set()
 
-    async def robots_batch(self, origins: tuple[str, ...], **downloads: Any) -> RobotsBatchResponse:
-        new = set(origins) - self.delegated if downloads.get("can_download") else set()
+    async def send(self, _path: str, request: RobotsBatchRequest, *_: Any, **_options: Any) -> RobotsBatchResponse:
+        new = set(request.origins) - self.delegated if request.can_download else set()
         self.delegated |= new
-        texts = {origin: downloads.get("downloaded", {}).get(origin, "root") for origin in set(origins) - new}
+        texts = {origin: request.downloaded.get(origin, "root") for origin in set(request.origins) - new}
         rules = {origin: RobotsAnswer(origin=origin, rules=text, fresh_s=60) for origin, text in texts.items()}
         return RobotsBatchResponse(rules=rules, errors={}, delegated=tuple(new))
 

@@ -40,7 +40,7 @@ class Root:
         self.failures = failures
         self.counted: list[int] = []
 
-    async def download_python(self, _sha256, receive):
+    async def download(self, _path, receive, *, timeout_s):
         await receive(self.archive[:10])
         if self.failures:
             self.failures -= 1
