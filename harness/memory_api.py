@@ -8,7 +8,7 @@ persistence.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 import attrs
@@ -54,7 +54,7 @@ class MemoryTask:
 
 
 class MemoryIpfs:
-    """An in-memory IPFS API that implements ``PutBlocks``. Set ``down`` to simulate an outage."""
+    """An in-memory IPFS API with the methods of ``IpfsUploader``. Set ``down`` to simulate an outage."""
 
     def __init__(self) -> None:
         self.blocks: dict[Cid, bytes] = {}
@@ -69,6 +69,23 @@ class MemoryIpfs:
 
     def close(self) -> None:
         """Do nothing, because there is no connection to close."""
+
+
+async def _decline_bundle(_bundle: bytes, **_: bool) -> bool:
+    return False
+
+
+@attrs.frozen
+class MemoryDestination:
+    """A ``Destination`` for results. By default, it is an IPFS API that takes no bundles."""
+
+    ipfs: MemoryIpfs | None
+    send_bundle: Callable[..., Awaitable[bool]] = _decline_bundle
+    uses_kubo: bool = False
+
+    def open_uploader(self) -> MemoryIpfs:
+        assert self.ipfs is not None, "only bundles are expected"
+        return self.ipfs
 
 
 class MemoryApi:

@@ -32,8 +32,8 @@ from swarm.protocol.poll import Done, Grant, Stats
 from swarm.protocol.signing import parse_join_link
 from swarm.wire import Hello, encode
 from swarm.worker.api.connection import Connection, open_connection
-from swarm.worker.dispatch import UPLOAD_LEAD_S
 from swarm.worker.leasing.concurrency import Concurrency
+from swarm.worker.leasing.control import UPLOAD_LEAD_S
 from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.poll import expire_leases, handle_pushes, poll_loop

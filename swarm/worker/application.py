@@ -19,10 +19,12 @@ from swarm.protocol.identity import Identity
 from swarm.protocol.poll import Grant, PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink
 from swarm.worker.api.client import ApiClient
-from swarm.worker.dispatch import Counters, Dispatch
 from swarm.worker.inputs.cache import InputCache
+from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.leasing.poll import Apply, PollClient
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.metrics import Counters
+from swarm.worker.outbox.intake import Intake
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import PeerHandle
 from swarm.worker.preparations import Preparations
@@ -66,7 +68,8 @@ class Services:
     executors: Executors
     machine: StateMachine
     apply: Apply
-    dispatch: Dispatch
+    control: LeaseControl
+    intake: Intake
     counters: Counters
     storage: Storage
     input_cache: InputCache

@@ -15,7 +15,7 @@ from swarm.system.process.retention import delete_tree
 from swarm.worker.copies import COPIES_DIRECTORY
 from swarm.worker.inputs.service import INPUTS_DIRECTORY
 from swarm.worker.outbox.journal import open_journal
-from swarm.worker.outbox.upload import referenced_cids
+from swarm.worker.outbox.pending import referenced_cids
 from swarm.worker.run import BLOCKS_DIRECTORY, JOURNAL_FILE
 
 

@@ -11,7 +11,7 @@ from swarm.errors import ApiError, SwarmError
 from swarm.model import RefusalCode
 from swarm.wire.credit import CreditView
 from swarm.worker.api.connection import Connection
-from swarm.worker.dispatch import Counters
+from swarm.worker.metrics import Counters
 from swarm.worker.status import REFRESH_INTERVAL_S
 
 log = structlog.get_logger()

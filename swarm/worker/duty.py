@@ -16,7 +16,7 @@ from swarm.system.text.hours import Hours
 from swarm.system.text.sizes import format_bytes
 from swarm.wire.workers import Stall
 from swarm.worker.application import WorkerApplication
-from swarm.worker.dispatch import Dispatch
+from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.resources import Resources
 from swarm.worker.settings import RELEASE_FILE, WorkerSettings
 from swarm.worker.traffic import TRAFFIC_FILE, MonthlyCap, Traffic
@@ -36,7 +36,7 @@ PAUSED: Final = Stall(
 class Duty:
     """The switch that stops a worker from taking tasks while a limit applies. It also frees the machine."""
 
-    dispatch: Dispatch
+    control: LeaseControl
     hours: Hours | None
     cap: MonthlyCap | None
     wall: Callable[[], float]
@@ -58,14 +58,14 @@ class Duty:
         for application in self.applications:
             await application.free_machine(limit.message, is_immediate=is_immediate)
         if is_immediate:
-            self.dispatch.release_running()
+            self.control.release_running()
 
     def update(self) -> None:
         """Stop or resume taking tasks."""
         if (stall := self._find_limit()) is None:
-            self.dispatch.resume(HOLD_OFF_DUTY)
+            self.control.resume(HOLD_OFF_DUTY)
         else:
-            self.dispatch.stall(HOLD_OFF_DUTY, stall)
+            self.control.stall(HOLD_OFF_DUTY, stall)
 
     def _find_limit(self) -> Stall | None:
         if self.is_paused is not None and self.is_paused():
@@ -90,7 +90,7 @@ class Duty:
 def apply_owner_limits(
     settings: WorkerSettings,
     resources: Resources,
-    dispatch: Dispatch,
+    control: LeaseControl,
     stack: AsyncExitStack,
     *,
     wall: Callable[[], float],
@@ -102,7 +102,7 @@ def apply_owner_limits(
         cap = MonthlyCap(settings.monthly_traffic_bytes, directory / TRAFFIC_FILE, wall=wall)
         stack.callback(cap.save)
     duty = Duty(
-        dispatch, settings.hours, cap, wall, resources.is_paused, directory / RELEASE_FILE, resources.applications
+        control, settings.hours, cap, wall, resources.is_paused, directory / RELEASE_FILE, resources.applications
     )
     duty.update()
     if cap is None and settings.bandwidth_bytes_per_s is None:

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from swarm.protocol.poll import MAX_MARK_CHARS, PollRejected, PollRequest, PollResponse
 from swarm.system.files.atomic import write_private
+from swarm.worker.api.enrolment import Member
 from swarm.worker.leasing.poll import PollClient
 from swarm.worker.wake import Wake
 
@@ -31,12 +32,12 @@ class MarkKeeper:
         path: the file for the mark.
 
     Attributes:
-        era: a number that the root raises with each recovery.
-        on_new_era: called when that number has changed.
+        on_new_era: called when a poll has changed the era.
     """
 
-    def __init__(self, api: PollClient, path: Path) -> None:
-        self.era = 0
+    def __init__(self, api: PollClient, member: Member, path: Path) -> None:
+        self._era = 0
+        self._member: Final = member
         self.on_new_era: Callable[[], None] = lambda: None
         self._api: Final = api
         self._path: Final = path
@@ -47,6 +48,10 @@ class MarkKeeper:
     def sessions(self) -> int:
         return self._api.sessions
 
+    def get_era(self) -> int:
+        """Return a number that each of the root's recoveries raises. Before the first poll, only the term is known."""
+        return max(self._era, self._member.settings.swarm.term)
+
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         response = await self._api.poll(replace(request, mark=self._mark))
         if isinstance(response, PollRejected):
@@ -54,8 +59,8 @@ class MarkKeeper:
         if response.mark is not None:
             self._mark = response.mark
             self._changed.notify()
-        if response.era != self.era:
-            self.era = response.era
+        if response.era != self._era:
+            self._era = response.era
             self.on_new_era()
         return response
 

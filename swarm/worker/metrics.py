@@ -1,11 +1,12 @@
-"""The worker's optional Prometheus endpoint, enabled by ``--metrics-bind``.
+"""The worker's counters, and its optional Prometheus endpoint, enabled by ``--metrics-bind``.
 
-prometheus_client is imported only if needed. It serves the worker's existing counters from its own threads.
+prometheus_client is imported only if needed. It serves the counters from its own threads.
 """
 
 from __future__ import annotations
 
 import platform
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
@@ -14,6 +15,7 @@ import attrs
 import structlog
 
 import swarm
+from swarm.content.manifest import Manifest
 from swarm.errors import ConfigurationError
 from swarm.model import Via
 from swarm.protocol.poll import Stats
@@ -43,6 +45,58 @@ GOSSIP_METRICS: Final = {
         "Gossip messages rejected as replayed or not signed by a root.",
     ),
 }
+
+
+#: The sites that a worker is said to be working on are those of this many pages.
+MAX_RECENT_URLS: Final = 32
+
+
+class Counters:
+    """The worker's statistics since it started."""
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._started_at = clock()
+        self.requests_sent = 0
+        self.requests_failed = 0
+        self.items = 0
+        self.bytes_downloaded = 0
+        #: The bytes of inputs that were served to other workers.
+        self.bytes_shared = 0
+        self.tasks_done = 0
+        self.tasks_failed = 0
+        self.announcements = 0
+        self.pages = 0
+        #: The URLs of the latest pages, oldest first.
+        self.recent_urls: deque[str] = deque(maxlen=MAX_RECENT_URLS)
+        #: Keyed by ``Grant.via``.
+        self.grants = Counter[str]()
+
+    def add_downloaded(self, size_bytes: int) -> None:
+        self.bytes_downloaded += size_bytes
+
+    def add_shared(self, size_bytes: int) -> None:
+        self.bytes_shared += size_bytes
+
+    def add_result(self, manifest: Manifest) -> None:
+        self.items += sum(outcome.record_count or 0 for outcome in manifest.outcomes)
+        urls = [outcome.url for outcome in manifest.outcomes if outcome.reason is None]
+        self.pages += len(urls)
+        self.recent_urls.extend(filter(None, urls))
+
+    def stats(self, *, peers: int, blocks_bytes: int) -> Stats:
+        """Return a snapshot to send with a poll."""
+        return Stats(
+            uptime_s=self._clock() - self._started_at,
+            requests_sent=self.requests_sent,
+            requests_failed=self.requests_failed,
+            items=self.items,
+            bytes_downloaded=self.bytes_downloaded,
+            tasks_done=self.tasks_done,
+            tasks_failed=self.tasks_failed,
+            peers=peers,
+            blocks_bytes=blocks_bytes,
+        )
 
 
 @attrs.frozen(kw_only=True)

@@ -30,8 +30,7 @@ from swarm.system.process.lazy import import_exclusively
 from swarm.system.process.logs import quieten_libraries
 from swarm.wire import Announcement, PeerSettings, Settings
 from swarm.wire.network import INBOUND, MAX_REPORTED_PEERS, Peers
-from swarm.worker.listen import listen
-from swarm.worker.metrics import GossipStats
+from swarm.worker.metrics import Counters, GossipStats
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.settings import WorkerSettings
 
@@ -40,7 +39,6 @@ if TYPE_CHECKING:
     from swarm.peer.input_source import InputSource
     from swarm.peer.node import Peer
     from swarm.worker.api.connection import Connection
-    from swarm.worker.dispatch import Counters
     from swarm.worker.leasing.state_machine import StateMachine
     from swarm.worker.wake import Wake
 
@@ -122,7 +120,7 @@ class PeerHandle:
             config: the peer's configuration.
             storage: the blocks to serve.
             root: returns the root's current addresses, which may differ from those in ``config``.
-            on_announcement: called with each announcement.
+            on_announcement: called with each announcement. It must not block, because a full channel drops some.
             opened: called with the peer once it is listening.
             on_peers: called periodically with the connected peers.
             root_url: returns the root's current URL.
@@ -145,7 +143,7 @@ class PeerHandle:
             opened(peer)
             gc.freeze()  # scanning libp2p's permanent objects would add 75 ms to each collection
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(listen, peer.announcements, on_announcement)
+                nursery.start_soon(_listen, peer, on_announcement)
                 nursery.start_soon(_follow_root, peer, root, root_url)
                 nursery.start_soon(_watch_peers, peer, on_peers)
                 await self._leaving.wait()
@@ -195,6 +193,11 @@ def report_addresses(machine: StateMachine, wake: Wake, peer: Peer) -> None:
     machine.handshake.hello = msgspec.structs.replace(machine.handshake.hello, addrs=peer.addrs[:MAX_ADDRS])
     machine.reconnected()
     wake.notify()
+
+
+async def _listen(peer: Peer, on_announcement: Callable[[Announcement], None]) -> None:
+    async for announcement in peer.announcements:
+        on_announcement(announcement)
 
 
 async def _watch_peers(peer: Peer, on_peers: Callable[[Peers], None]) -> None:

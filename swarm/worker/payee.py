@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
-from functools import partial
+from collections.abc import Callable, Iterable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
 from typing import Final
 
+import structlog
 import trio
 
+from swarm.errors import StoreFull
 from swarm.model import Cid
-from swarm.protocol.poll import CompletionProof, Done, Grant
+from swarm.protocol.identity import Identity
+from swarm.protocol.poll import CompletionProof, Done, Grant, SignedVoucher
 from swarm.wire.workers import UNPAID, Stall
-from swarm.worker.dispatch import Dispatch
+from swarm.worker.api.enrolment import Member
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.payments.channel_watch import watch_channel
 from swarm.worker.payments.credit_watch import watch_credit
 from swarm.worker.payments.earnings import Earnings, open_earnings
 from swarm.worker.payments.sign import prove
 from swarm.worker.payments.voucher_store import VOUCHERS_FILE
-from swarm.worker.resources import Resources
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.wake import Wake
+
+log = structlog.get_logger()
 
 HOLD_UNCOVERED: Final = "the payer's collateral does not cover its vouchers, or is being withdrawn"
 HOLD_UNPAID: Final = "too many completed tasks are waiting for a voucher"
@@ -36,23 +39,37 @@ class Payee:
     def __init__(
         self,
         settings: WorkerSettings,
-        resources: Resources,
+        identity: Identity,
+        member: Member,
         machine: StateMachine,
+        *,
         wake: Wake,
         clock: Callable[[], float],
+        stack: AsyncExitStack,
     ) -> None:
+        #: None if the swarm does not pay with vouchers.
+        self.earnings: Earnings | None = None
         self._settings: Final = settings
-        self._identity: Final = resources.identity
-        self._member: Final = resources.connection.member
+        self._identity: Final = identity
+        self._member: Final = member
         self._machine: Final = machine
         self._wake: Final = wake
         self._clock: Final = clock
         self._enabled: Final = trio.Event()
         self._opening: Final = trio.Lock()
-        self._dispatch: Dispatch
+        self._stack: Final = stack
 
-    def open_earnings(self) -> AbstractAsyncContextManager[Earnings | None]:
-        """Open the earnings for the root's current settings."""
+    async def get_earnings(self) -> Earnings | None:
+        """Return ``earnings``, opening it first if the swarm has enabled payments. The stack closes it."""
+        if self.earnings is None and self._member.settings.ethereum is not None:
+            async with self._opening:
+                if self.earnings is None:
+                    self.earnings = await self._stack.enter_async_context(self._open_earnings())
+                if self.earnings is not None:
+                    self._enabled.set()
+        return self.earnings
+
+    def _open_earnings(self) -> AbstractAsyncContextManager[Earnings | None]:
         return open_earnings(
             self._member.settings.ethereum,
             self._identity.directory / VOUCHERS_FILE,
@@ -64,28 +81,33 @@ class Payee:
             trust=self._set_paying,
         )
 
-    def attach(self, dispatch: Dispatch, earnings: Earnings | None, stack: AsyncExitStack) -> None:
-        """Give the dispatcher the earnings that were open at startup. ``stack`` closes any that are opened later."""
-        self._dispatch = dispatch
-        dispatch.earnings, dispatch.get_earnings = earnings, partial(self._get_earnings, stack)
-        if earnings is not None:
-            self._enabled.set()
-
     async def sign(self, grant: Grant, cid: Cid) -> CompletionProof | None:
         """Record the reward that a grant promises, and sign its completion. May raise ``StoreFull``."""
-        if grant.task.voucher_wei is not None and (earnings := await self._dispatch.get_earnings()) is not None:
+        if grant.task.voucher_wei is not None and (earnings := await self.get_earnings()) is not None:
             await earnings.expect(grant, cid)
         payout, network_id = self._settings.payout or self._identity.address, self._member.settings.swarm.network_id
         return await prove(grant, cid, identity=self._identity, payout=payout, network_id=network_id)
 
+    async def accept_vouchers(self, vouchers: Iterable[SignedVoucher]) -> None:
+        with suppress(StoreFull):  # the root resends vouchers until they are stored
+            if (earnings := await self.get_earnings()) is not None:
+                await earnings.take(vouchers)
+
+    async def save_iou(self, done: Done, iou: str) -> None:
+        try:
+            if (earnings := await self.get_earnings()) is not None:
+                await earnings.save_iou(done, iou)
+        except StoreFull as exc:  # the voucher store could not be created
+            log.warning("iou_not_kept", task_id=done.task, reason=str(exc))
+
     def awaits_pay(self, done: Done) -> bool:
         """Return whether a voucher is still due for a result."""
-        return self._dispatch.earnings is not None and self._dispatch.earnings.awaits(done)
+        return self.earnings is not None and self.earnings.awaits(done)
 
     async def watch_collateral(self) -> None:
         """Wait until payments are enabled, and then watch the channel and the payout address if a node is known."""
         await self._enabled.wait()
-        earnings = self._dispatch.earnings
+        earnings = self.earnings
         if earnings is not None and (node := self._settings.rpc or earnings.swarm_rpc) is not None:
             account = earnings.account
             async with trio.open_nursery() as nursery:
@@ -93,14 +115,6 @@ class Payee:
                     nursery.start_soon(watch_credit, node, account)
                 key = self._identity.eth_key
                 await watch_channel(node, account, lambda: earnings.last, key=key, trust=self._set_covered)
-
-    async def _get_earnings(self, stack: AsyncExitStack) -> Earnings | None:
-        if self._dispatch.earnings is None and self._member.settings.ethereum is not None:
-            async with self._opening:
-                if self._dispatch.earnings is None:
-                    self._dispatch.earnings = await stack.enter_async_context(self.open_earnings())
-                    self._enabled.set()
-        return self._dispatch.earnings
 
     def _set_paying(self, is_paying: bool) -> None:
         """Stop or resume requesting tasks, depending on the vouchers. A stop is normal until they are overdue."""

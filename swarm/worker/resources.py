@@ -14,7 +14,7 @@ from swarm.system.net.byte_counts import ByteCounter
 from swarm.worker.api.connection import Connection
 from swarm.worker.application import WorkerApplication
 from swarm.worker.leasing.state_machine import StateMachine
-from swarm.worker.outbox.block_sender import PutBlocks, SendBundle
+from swarm.worker.outbox.ipfs_address import Destination
 from swarm.worker.outbox.journal import Journal
 
 
@@ -23,8 +23,6 @@ class Resources:
     """The worker's dependencies, opened by ``run`` or supplied by a test.
 
     Args:
-        open_uploader: creates an uploader for the IPFS API.
-        send_bundle: sends compressed results to the root.
         is_paused: returns whether the owner has paused the worker.
         byte_counter: counts the traffic of all of the worker's connections.
         watch: runs alongside the worker, and begins before its first poll.
@@ -36,9 +34,8 @@ class Resources:
     blocks: BlockStore
     executors: Executors
     applications: Sequence[WorkerApplication]
-    open_uploader: Callable[[], PutBlocks]
+    destination: Destination
     rng: random.Random
-    send_bundle: SendBundle | None = None
     is_paused: Callable[[], bool] | None = None
     byte_counter: ByteCounter = attrs.field(factory=ByteCounter)
     watch: Callable[[StateMachine], Awaitable[None]] | None = None

@@ -40,24 +40,29 @@ from swarm.worker.api.connection import Connection, open_connection
 from swarm.worker.application import ApplicationPolls, Services, Startup, WorkerApplication
 from swarm.worker.copies import JobCopies
 from swarm.worker.credit import CreditWatch
-from swarm.worker.dispatch import Counters, Dispatch
+from swarm.worker.dispatch import Dispatch
 from swarm.worker.duty import Duty, apply_owner_limits
 from swarm.worker.hello import build_full_hello, hello_of
 from swarm.worker.inputs.service import Inputs, open_cache
 from swarm.worker.inputs.sharing import InputServer
 from swarm.worker.leasing.concurrency import resolve_concurrency
+from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.leasing.effects import Effect
-from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.poll import expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.shutdown import drain_on_stop
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.marks import MARK_FILE, MarkKeeper
-from swarm.worker.metrics import serve_metrics
+from swarm.worker.metrics import Counters, serve_metrics
 from swarm.worker.notices import log_idle, print_joined
-from swarm.worker.outbox.ipfs_address import open_uploader, send_bundle
+from swarm.worker.outbox.block_sender import BlockSender
+from swarm.worker.outbox.intake import Intake
+from swarm.worker.outbox.ipfs_address import Destination
 from swarm.worker.outbox.journal import open_journal
+from swarm.worker.outbox.pending import PendingOutcomes, referenced_cids
+from swarm.worker.outbox.recovery import Recovery
+from swarm.worker.outbox.room import Room
 from swarm.worker.outbox.storage import Storage
-from swarm.worker.outbox.upload import Uploads, referenced_cids
+from swarm.worker.outbox.upload import Uploads
 from swarm.worker.p2p import PeerHandle, find_root_urls, run_peer
 from swarm.worker.payee import Payee
 from swarm.worker.preparations import PreparationReporter, Preparations
@@ -160,8 +165,7 @@ async def run(
             blocks=blocks,
             executors=kinds,
             applications=applications,
-            open_uploader=partial(open_uploader, connection),
-            send_bundle=partial(send_bundle, connection),
+            destination=Destination(connection),
             rng=rng,
             byte_counter=byte_counter,
             watch=None if watch is None else partial(watch, connection),
@@ -216,37 +220,36 @@ async def work(
 ) -> None:
     """Process tasks until stopped. ``clock`` times leases and ``wall`` the owner's limits; see also ``run``."""
     machine = _create_state_machine(settings, resources, now=clock())
+    member = resources.connection.member
     wake = Wake()
-    payee = Payee(settings, resources, machine, wake, clock)
-    async with (
-        AsyncExitStack() as stack,
-        payee.open_earnings() as earnings,
-        trio.open_nursery() as disk,
-        trio.open_nursery() as nursery,
-    ):
-        pipeline = _Pipeline(
-            settings, resources, machine, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk
-        )
-        payee.attach(pipeline.dispatch, earnings, stack)
-        if resources.watch is not None:
-            await nursery.start(_run_watch, partial(resources.watch, machine))
-        # The stages start from the end, because the results of the previous run are recovered first.
-        uploads = pipeline.upload(payee)
-        duty, traffic = pipeline.apply_owner_limits(wall)
-        pipeline.start_applications(traffic)
-        pipeline.execute(uploads, traffic)
-        pipeline.poll(uploads)
-        root_peer = pipeline.receive_offers()
-        nursery.start_soon(payee.watch_collateral)
-        pipeline.publish_status(reporter, root_peer, duty)
+    async with AsyncExitStack() as stack:
+        payee = Payee(settings, resources.identity, member, machine, wake=wake, clock=clock, stack=stack)
+        await payee.get_earnings()
+        async with trio.open_nursery() as disk, trio.open_nursery() as nursery:
+            pipeline = _Pipeline(
+                settings, resources, machine, payee, wake=wake, clock=clock, stack=stack, nursery=nursery, disk=disk
+            )
+            if resources.watch is not None:
+                await nursery.start(_run_watch, partial(resources.watch, machine))
+            # The stages start from the end, because the results of the previous run are recovered first.
+            pipeline.upload()
+            duty, traffic = pipeline.apply_owner_limits(wall)
+            pipeline.start_applications(traffic)
+            pipeline.execute(traffic)
+            pipeline.poll()
+            root_peer = pipeline.receive_offers()
+            nursery.start_soon(payee.watch_collateral)
+            pipeline.publish_status(reporter, root_peer, duty)
 
-        if working is not None:
-            working.set()
-        await drain_on_stop(stops, machine, pipeline.apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say)
-        pipeline.p2p.leave()
-        nursery.cancel_scope.cancel()
-        disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
-    uploads.close()
+            if working is not None:
+                working.set()
+            await drain_on_stop(
+                stops, machine, pipeline.apply, wake=wake, clock=clock, grace_s=settings.grace_s, say=say
+            )
+            pipeline.p2p.leave()
+            nursery.cancel_scope.cancel()
+            disk.cancel_scope.deadline = trio.current_time() + FLUSH_TIMEOUT_S
+    pipeline.sender.close()
     if not settings.keep_results and pipeline.storage.total_bytes:
         await pipeline.storage.evict()
 
@@ -285,6 +288,7 @@ class _Pipeline:
         settings: WorkerSettings,
         resources: Resources,
         machine: StateMachine,
+        payee: Payee,
         *,
         wake: Wake,
         clock: Callable[[], float],
@@ -299,37 +303,53 @@ class _Pipeline:
         self._clock: Final = clock
         self._stack: Final = stack
         self._nursery: Final = nursery
-        directory, journal = resources.identity.directory, resources.journal
-        self._max_owed_bytes: Final = int(settings.max_disk_bytes * BACKLOG_SHARE)
-        self.storage: Final = Storage(
+        directory, journal, connection = resources.identity.directory, resources.journal, resources.connection
+        max_owed_bytes = int(settings.max_disk_bytes * BACKLOG_SHARE)
+        self.storage = storage = Storage(
             resources.blocks,
             owed=lambda: referenced_cids(journal),
-            buffer_limit=lambda: min(MAX_BUFFERED_BYTES, self._max_owed_bytes) - journal.frame_bytes,
+            buffer_limit=lambda: min(MAX_BUFFERED_BYTES, max_owed_bytes) - journal.frame_bytes,
             keeps_copies=settings.keep_results,
         )
         self.p2p: Final = PeerHandle()
         self._counters: Final = Counters(clock)
         self._leased: Final = Wake()
-        self._executions: Final = Executions()
+        self._control = control = LeaseControl(machine, wake=wake, leased=self._leased, clock=clock)
         self._preparations: Final = Preparations()
-        polls = ApplicationPolls(resources.connection, resources.applications)
+        polls = ApplicationPolls(connection, resources.applications)
         self._progress: Final = PreparationReporter(polls, self._preparations)
-        self._marks: Final = MarkKeeper(self._progress, directory / MARK_FILE)
+        self._marks: Final = MarkKeeper(self._progress, connection.member, directory / MARK_FILE)
         send_grant, self._grants = trio.open_memory_channel[Grant](GRANTS_PER_SLOT * machine.max_running)
-        self.dispatch: Final = Dispatch(
-            machine,
-            self._executions,
-            journal,
-            send_grant,
-            self._counters,
-            wake=wake,
-            leased=self._leased,
-            clock=clock,
+        self._input_cache: Final = open_cache(directory, settings.max_disk_bytes, resources.blocks, storage)
+        self._copies: Final = JobCopies(directory, resources.blocks, storage, self._input_cache, journal)
+        pending = PendingOutcomes(journal, storage, control, self._marks, resources.rng, max_owed_bytes)
+        room = Room(connection.api, journal, storage, control, pending)
+        self.sender: Final = BlockSender(storage, resources.destination, control, room, resources.rng)
+        self._uploads: Final = Uploads(
+            journal=journal,
+            storage=storage,
+            control=control,
+            pending=pending,
+            room=room,
+            sender=self.sender,
+            p2p=self.p2p,
+        )
+        self._intake: Final = Intake(
+            journal, storage, control, pending, self._uploads, payee, self._copies, self._counters
+        )
+        self._recovery: Final = Recovery(journal, control, pending, self._uploads, payee, self._marks, disk)
+        self._statements: Final = Statements(connection, journal, control, self._recovery, payee, self._marks)
+        self._dispatch: Final = Dispatch(
+            control=control,
+            journal=journal,
+            grants=send_grant,
+            counters=self._counters,
+            payee=payee,
+            intake=self._intake,
+            uploads=self._uploads,
+            pending=pending,
             nursery=disk,
         )
-        self._input_cache: Final = open_cache(directory, settings.max_disk_bytes, resources.blocks, self.storage)
-        self._copies: Final = JobCopies(directory, resources.blocks, self.storage, self._input_cache, journal)
-        self._statements: Final = Statements(machine, self.dispatch, journal, resources.connection, era=self._get_era)
         self._slot_count = 0
         #: Set by ``execute``.
         self._slots: Slots
@@ -346,7 +366,7 @@ class _Pipeline:
             start_soon(partial(peer, storage=self.storage, counters=self._counters, wake=wake, clock=clock))
         return root_peer
 
-    def poll(self, uploads: Uploads) -> None:
+    def poll(self) -> None:
         """Claim tasks, renew their leases and report their outcomes."""
         machine, clock, start_soon = self._machine, self._clock, self._nursery.start_soon
 
@@ -355,7 +375,7 @@ class _Pipeline:
             self._wake.notify()
 
         def reconnected() -> None:
-            uploads.reconnected()
+            self.sender.restart_uploads()
             self._statements.check()
 
         start_soon(self._marks.run)
@@ -378,13 +398,13 @@ class _Pipeline:
     def apply(self, effects: Iterable[Effect]) -> None:
         """Carry out the state machine's decisions, and start slots as they are needed."""
         self.p2p.trust(self._machine.roots)
-        self.dispatch.apply(effects)
+        self._dispatch.apply(effects)
         while self._slot_count < min(self._counters.grants.total(), self._machine.max_running):
             self._slot_count += 1
             self._nursery.start_soon(self._slots.run, self._grants)
 
-    def execute(self, uploads: Uploads, traffic: Traffic | None) -> None:
-        """Prepare the slots, which run the granted tasks and pass their results to the uploads."""
+    def execute(self, traffic: Traffic | None) -> None:
+        """Prepare the slots, which run the granted tasks and pass their results to the outbox."""
         resources = self._resources
         if traffic is None:  # a limited connection is not spent on other workers
             self.p2p.inputs = InputServer(
@@ -411,10 +431,10 @@ class _Pipeline:
             machine=self._machine,
             executors=resources.executors,
             tools=tools,
-            executions=self._executions,
+            executions=self._control.executions,
             applications=resources.applications,
             storage=self.storage,
-            uploads=uploads,
+            intake=self._intake,
             traffic=traffic,
             clock=self._clock,
         )
@@ -427,7 +447,8 @@ class _Pipeline:
             executors=self._resources.executors,
             machine=self._machine,
             apply=self.apply,
-            dispatch=self.dispatch,
+            control=self._control,
+            intake=self._intake,
             counters=self._counters,
             storage=self.storage,
             input_cache=self._input_cache,
@@ -441,40 +462,22 @@ class _Pipeline:
         for application in self._resources.applications:
             application.start(services)
 
-    def upload(self, payee: Payee) -> Uploads:
+    def upload(self) -> None:
         """Recover the previous run's results, and upload those and the new ones."""
-        resources, journal = self._resources, self._resources.journal
-        connection = resources.connection
-        self._nursery.start_soon(self._copies.run, connection.api, self._get_era)
-        uploads = self.dispatch.uploads = Uploads(
-            journal,
-            self.storage,
-            self.dispatch.hooks(),
-            open_uploader=resources.open_uploader,
-            send_bundle=resources.send_bundle,
-            max_owed_bytes=self._max_owed_bytes,
-            rng=resources.rng,
-            prove=payee.sign,
-            provide=self.p2p.provide,
-            term=self._get_era,
-            awaits_pay=payee.awaits_pay,
-            reserve_space=connection.api.reserve_space,
-            track=self._copies.add,
-            uses_kubo=lambda: bool(connection.member.settings.swarm.stores),
-        )
-        journal.bind_to_swarm(connection.member.key_id)
+        resources, start_soon = self._resources, self._nursery.start_soon
+        start_soon(self._copies.run, resources.connection.api, self._marks.get_era)
+        resources.journal.bind_to_swarm(resources.connection.member.key_id)
         if not self._settings.keep_results:
-            journal.clear_accepted()
-        uploads.recover()
+            resources.journal.clear_accepted()
+        self._recovery.recover()
         self._statements.check()
         self._marks.on_new_era = self._statements.check
-        self._nursery.start_soon(self._statements.run)
-        self._nursery.start_soon(uploads.run)
-        return uploads
+        start_soon(self._statements.run)
+        start_soon(self._uploads.run)
 
     def apply_owner_limits(self, wall: Callable[[], float]) -> tuple[Duty, Traffic | None]:
         """Enforce the owner's hours and traffic limits."""
-        duty, traffic = apply_owner_limits(self._settings, self._resources, self.dispatch, self._stack, wall=wall)
+        duty, traffic = apply_owner_limits(self._settings, self._resources, self._control, self._stack, wall=wall)
         self._nursery.start_soon(duty.run)
         return duty, traffic
 
@@ -506,11 +509,6 @@ class _Pipeline:
 
     def _collect_stats(self) -> Stats:
         return self._counters.stats(peers=self.p2p.peers, blocks_bytes=self.storage.total_bytes)
-
-    def _get_era(self) -> int:
-        return max(
-            self._marks.era, self._resources.connection.member.settings.swarm.term
-        )  # before the first poll, only the term
 
 
 def _tls_context(ca_file: Path | None) -> ssl.SSLContext:

@@ -17,8 +17,8 @@ from swarm.worker.application import WorkerApplication
 from swarm.worker.execute import run_grant
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.outbox.intake import Intake
 from swarm.worker.outbox.storage import Storage
-from swarm.worker.outbox.upload import Uploads
 from swarm.worker.results import Deferred, Failure, Result
 from swarm.worker.tools import ToolFactory
 from swarm.worker.traffic import Traffic, find_oversized, reserve_result
@@ -36,7 +36,7 @@ class Slots:
     _executions: Executions
     _applications: Sequence[WorkerApplication]
     _storage: Storage
-    _uploads: Uploads
+    _intake: Intake
     _traffic: Traffic | None
     _clock: Callable[[], float]
 
@@ -75,4 +75,4 @@ class Slots:
             if reviewed is None:
                 return
             result = reviewed
-        await self._uploads.take(result)
+        await self._intake.take(result)

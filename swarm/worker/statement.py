@@ -6,9 +6,9 @@ fetched again nor pays for them twice.
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
+import attrs
 import structlog
 import trio
 
@@ -16,9 +16,11 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.protocol.statements import MAX_PAGE_ENTRIES, KeptResult, Statement
 from swarm.system.net.backoff import backoff
 from swarm.worker.api.connection import Connection
-from swarm.worker.dispatch import Dispatch
-from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.leasing.control import LeaseControl
+from swarm.worker.marks import MarkKeeper
 from swarm.worker.outbox.journal import Journal
+from swarm.worker.outbox.recovery import Recovery
+from swarm.worker.payee import Payee
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -28,35 +30,24 @@ _FIRST_RETRY_S: Final = 0.5
 _MAX_RETRY_S: Final = 10.0
 
 
+@attrs.define
 class Statements:
-    """The sender of one statement for each recovery.
+    """The sender of one statement for each recovery."""
 
-    Args:
-        era: returns a number that each of the root's recoveries raises.
-    """
-
-    def __init__(
-        self,
-        machine: StateMachine,
-        dispatch: Dispatch,
-        journal: Journal,
-        connection: Connection,
-        *,
-        era: Callable[[], int],
-    ) -> None:
-        self._era: Final = era
-        self._machine: Final = machine
-        self._dispatch: Final = dispatch
-        self._journal: Final = journal
-        self._connection: Final = connection
-        self._reported = (0, False)
-        self._restored: Final = Wake()
+    _connection: Connection
+    _journal: Journal
+    _control: LeaseControl
+    _recovery: Recovery
+    _payee: Payee
+    _marks: MarkKeeper
+    _reported: tuple[int, bool] = (0, False)
+    _restored: Wake = attrs.field(factory=Wake)
 
     def check(self) -> None:
         """Resubmit results and stop requesting tasks if the root was restored. Call this for each session and era."""
-        self._dispatch.resubmit_if_restored()
+        self._recovery.resubmit_if_restored()
         if self._describe_root() != self._reported:
-            self._machine.throttle.hold(_HOLD)
+            self._control.machine.throttle.hold(_HOLD)
             self._restored.notify()
 
     async def run(self) -> None:
@@ -71,20 +62,20 @@ class Statements:
                     await trio.sleep(next(delays))
                     continue
                 self._reported = current
-            await self._dispatch.resubmitted.wait()
-            self._dispatch.resume(_HOLD)
+            await self._recovery.wait_resubmitted()
+            self._control.resume(_HOLD)
             if self._describe_root() == self._reported:
                 await self._restored.wait()
             self.check()
 
     def _describe_root(self) -> tuple[int, bool]:
         """Return the root's era, and whether it has had a recovery and can take IOUs."""
-        era = self._era()
+        era = self._marks.get_era()
         return era, era > 0 and self._connection.member.settings.ethereum is not None
 
     async def _send_pages(self) -> None:
         send = self._connection.api.send_statement
-        earnings = await self._dispatch.get_earnings()
+        earnings = await self._payee.get_earnings()
         voucher = None if earnings is None else earnings.voucher
         after_fence = (await send(Statement(voucher=voucher))).after_fence
         if after_fence is None:

@@ -25,10 +25,10 @@ from swarm.system.text.sizes import format_bytes
 from swarm.wire.payments import EarningsView
 from swarm.worker.application import ProcessUsage
 from swarm.worker.credit import CreditWatch
-from swarm.worker.dispatch import Counters
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.leasing.concurrency import resolve_concurrency
 from swarm.worker.leasing.state_machine import StateMachine
+from swarm.worker.metrics import Counters
 from swarm.worker.notices import advise_on_key
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.p2p import PeerHandle

@@ -244,7 +244,7 @@ class LeaseTable:
 
     # Release
 
-    def release(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Effect]:
+    def release(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Stop]:
         """Release a lease without using up an attempt."""
         lease = self.by_fence.get(fence)
         if lease is None or lease.stage is Stage.REPORTING:

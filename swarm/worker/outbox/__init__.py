@@ -1,4 +1,4 @@
 """Durable storage and upload of results.
 
-It may import ``swarm.ipfs``, but neither the worker's other stages nor crawler code.
+A result passes through ``intake``, ``upload`` and ``block_sender``. ``pending`` holds it until the root has responded.
 """

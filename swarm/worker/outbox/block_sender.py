@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext, suppress
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
+import attrs
 import structlog
 import trio
 
@@ -22,104 +23,54 @@ from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable, SwarmError
 from swarm.ipfs.bundle import encode_bundle, group_blocks
 from swarm.ipfs.frames import CompressedBlock, decompress
-from swarm.model import Cid, RefusalCode, TaskId
-from swarm.system.net.backoff import backoff
+from swarm.model import Cid, RefusalCode
 from swarm.system.net.byte_counts import add_transfer
 from swarm.wire import MAX_INLINE_MANIFEST_BYTES
+from swarm.wire.workers import Stall, to_line
+from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.outbox.backlog import BacklogMeter
-from swarm.worker.outbox.records import JournalRecord
+from swarm.worker.outbox.ipfs_address import Destination
+from swarm.worker.outbox.pending import UPLOAD_FAILED, retry_delays
+from swarm.worker.outbox.records import JournalRecord, Key
+from swarm.worker.outbox.room import Room
 from swarm.worker.outbox.storage import ContentLostError, Storage, compress_file
+
+if TYPE_CHECKING:
+    from swarm.ipfs.kubo import IpfsUploader
 
 log = structlog.get_logger()
 
-#: The backoff for uploads, and for writes to a full disk. The maximum is low because a root allows only a minute for
-#: outstanding results after an outage.
-FIRST_WAIT_S: Final = 1.0
-LAST_WAIT_S: Final = 15.0
 #: After the IPFS API has failed, bundles replace it for this long. A proxy may block it permanently.
 _IPFS_PAUSE_S: Final = 60.0
 
 HOLD_IPFS: Final = "the IPFS API is not responding"
 
-#: A task ID and a fence.
-Key = tuple[TaskId, int]
 
-
-class PutBlocks(Protocol):
-    """A blocking uploader, such as ``swarm.ipfs.kubo.IpfsUploader``. One thread uses it at a time."""
-
-    def put_blocks(self, blocks: Iterable[tuple[Cid, bytes]]) -> None:
-        """Upload blocks to the IPFS API. May raise ``IpfsUnreachable``."""
-
-    def close(self) -> None:
-        """Close the connection."""
-
-
-class SendBundle(Protocol):
-    """A function that sends compressed blocks to the root, such as ``ApiClient.send_bundle``."""
-
-    async def __call__(self, bundle: bytes, *, via_session: bool) -> bool:
-        """Send a bundle. Return False if it must be sent uncompressed instead. May raise ``IpfsUnreachable``."""
-        ...
-
-
-def retry_delays(rng: random.Random) -> Iterator[float]:
-    """Return the jittered retry delays, in seconds."""
-    return backoff(FIRST_WAIT_S, LAST_WAIT_S, jitter=rng)
-
-
+@attrs.define(eq=False)
 class BlockSender:
-    """An uploader of result blocks that retries until it succeeds.
+    """An uploader of result blocks that retries until it succeeds."""
 
-    Args:
-        storage: the source of the blocks.
-        open_uploader: creates an uploader. Each concurrent upload has its own.
-        hold: stops the worker from requesting tasks, given a reason.
-        resume: lifts that hold.
-        rng: the source of jitter.
-        send_bundle: sends compressed results, if given.
-        stalled: called after ``hold`` with the same reason, and an error that has the cause and the remedy.
-        admit: called for each result if the root's store is full. It returns False to drop the upload.
-        uses_kubo: returns whether the root stores results in Kubo.
-    """
-
-    def __init__(
-        self,
-        storage: Storage,
-        *,
-        open_uploader: Callable[[], PutBlocks],
-        hold: Callable[[str], None],
-        resume: Callable[[str], None],
-        rng: random.Random,
-        send_bundle: SendBundle | None = None,
-        stalled: Callable[[str, SwarmError], None] = lambda _reason, _error: None,
-        admit: Callable[[JournalRecord], Awaitable[bool]] | None = None,
-        uses_kubo: Callable[[], bool] = lambda: False,
-    ) -> None:
-        self._uses_kubo = uses_kubo
-        self._backlog = BacklogMeter()
-        self._ipfs_paused_until = -math.inf
-        self._admit = admit
-        self._stalled = stalled
-        self._send_bundle = send_bundle
-        self._storage = storage
-        self._open_uploader = open_uploader
-        self._hold = hold
-        self._resume = resume
-        self._rng = rng
-        self._idle_uploaders: list[PutBlocks] = []
-        #: The in-flight uploads to restart after a reconnect.
-        self._attempts: set[trio.CancelScope] = set()
-        #: The results whose last upload failed.
-        self._failing: set[Key] = set()
-        #: Failed batches take turns. If the link has become slow, they would keep timing out together.
-        self._retrying = trio.Lock()
+    _storage: Storage
+    _destination: Destination
+    _control: LeaseControl
+    _room: Room
+    _rng: random.Random
+    _backlog: BacklogMeter = attrs.field(factory=BacklogMeter)
+    _ipfs_paused_until: float = -math.inf
+    #: Each concurrent upload has its own.
+    _idle_uploaders: list[IpfsUploader] = attrs.field(factory=list)
+    #: The in-flight uploads to restart after a reconnect.
+    _attempts: set[trio.CancelScope] = attrs.field(factory=set)
+    #: The results whose last upload failed.
+    _failing: set[Key] = attrs.field(factory=set)
+    #: Failed batches take turns. If the link has become slow, they would keep timing out together.
+    _retrying: trio.Lock = attrs.field(factory=trio.Lock)
 
     async def prepare(self) -> None:
         """Create an uploader if the root uses Kubo, so that the first result does not wait for its slow import."""
-        if self._uses_kubo():
+        if self._destination.uses_kubo:
             with suppress(ConfigurationError):  # the first upload reports it
-                self._idle_uploaders.append(await trio.to_thread.run_sync(self._open_uploader))
+                self._idle_uploaders.append(await trio.to_thread.run_sync(self._destination.open_uploader))
 
     async def send(self, records: Sequence[JournalRecord], *, via_session: bool = True) -> dict[Key, str]:
         """Upload the blocks of some results.
@@ -131,7 +82,7 @@ class BlockSender:
         Returns:
             An error message for each result whose blocks are missing locally.
         """
-        if via_session and self._uses_kubo() and (lost := await self._try_ipfs_api(records)) is not None:
+        if via_session and self._destination.uses_kubo and (lost := await self._try_ipfs_api(records)) is not None:
             return lost
         delays, restarted = retry_delays(self._rng), False
         delivered: set[Cid] = set()
@@ -145,8 +96,8 @@ class BlockSender:
                         lost = await self._send_once(pending, delivered, via_session=via_session)
                 except (IpfsUnreachable, ContentMismatch, ConfigurationError) as exc:
                     self._record_failure(records, exc)
-                    if self._admit is not None and getattr(exc.__cause__, "code", None) == RefusalCode.STORE_FULL:
-                        pending = [record for record in pending if await self._admit(record)]
+                    if getattr(exc.__cause__, "code", None) == RefusalCode.STORE_FULL:
+                        pending = [record for record in pending if await self._room.admit(record)]
                     if pending:
                         await trio.sleep(next(delays))
                 else:
@@ -172,14 +123,14 @@ class BlockSender:
         hint = error.hint or "check the root's log, and any proxy between this worker and the root"
         log.warning("upload_waits", reason=str(error), results=len(records), todo=hint)
         self._failing.update(record.key for record in records)
-        self._hold(HOLD_IPFS)
-        self._stalled(HOLD_IPFS, SwarmError(f"cannot upload results: {error}", hint=hint))
+        message = to_line(f"cannot upload results: {error}")
+        self._control.stall(HOLD_IPFS, Stall(code=UPLOAD_FAILED, message=message, hint=to_line(hint)))
 
     def _record_success(self, records: Sequence[JournalRecord]) -> None:
         if self._failing:
             self._failing.difference_update(record.key for record in records)
             if not self._failing:
-                self._resume(HOLD_IPFS)
+                self._control.resume(HOLD_IPFS)
 
     async def _send_once(
         self, records: Sequence[JournalRecord], delivered: set[Cid], *, via_session: bool
@@ -202,18 +153,16 @@ class BlockSender:
     async def _send_compressed(
         self, records: Sequence[JournalRecord], lost: dict[Key, str], delivered: set[Cid], *, via_session: bool
     ) -> bool:
-        if self._send_bundle is None:
-            return False
         # The root verifies every block, so only an attempt that follows a failure looks for damage on this disk.
         blocks = (block for record in records for block in self._read(record, lost, verify=not via_session))
         groups = group_blocks(block for block in blocks if block.cid not in delivered)
         if all(record.is_self_contained for record in records):
             listed = [*groups]
             if len(listed) == 1:
-                return await self._send_bundle(encode_bundle(listed[0]), via_session=via_session)
+                return await self._destination.send_bundle(encode_bundle(listed[0]), via_session=via_session)
             groups = iter(listed)
         while group := await trio.to_thread.run_sync(lambda: next(groups, None)):
-            if not await self._send_bundle(encode_bundle(group), via_session=False):
+            if not await self._destination.send_bundle(encode_bundle(group), via_session=False):
                 return False
             delivered.update(block.cid for block in group)
         return True
@@ -240,7 +189,7 @@ class BlockSender:
         try:
             uploader = self._idle_uploaders.pop()
         except IndexError:
-            uploader = self._open_uploader()
+            uploader = self._destination.open_uploader()
         try:
             uploader.put_blocks(self._decompress(records, lost))
         except BaseException:

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import functools
 import ipaddress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
+
+import attrs
 
 from swarm.client.address import is_https
 from swarm.system.process.lazy import import_exclusively
 from swarm.wire import Settings
 from swarm.worker.api.connection import Connection
-from swarm.worker.outbox.block_sender import PutBlocks
+
+if TYPE_CHECKING:
+    from swarm.ipfs.kubo import IpfsUploader
 
 UPLOAD_TIMEOUT_S: Final = 30.0
 
@@ -39,29 +43,38 @@ def url_to_multiaddr(url: str) -> str:
     return f"/{protocol}/{host}/tcp/{port}/{parts.scheme}"
 
 
-async def send_bundle(connection: Connection, bundle: bytes, *, via_session: bool) -> bool:
-    """Implement ``SendBundle``, unless results go to a separate IPFS API."""
-    _, is_root = ipfs_address(connection.member.settings, connection.member.url)
-    if is_root:
-        await connection.send_bundle(bundle, via_session=via_session)
-    return is_root
+@attrs.frozen
+class Destination:
+    """The root or the IPFS API that currently receives results."""
 
+    _connection: Connection
 
-def open_uploader(connection: Connection) -> PutBlocks:
-    """Create an uploader for the current endpoint."""
-    import_exclusively("swarm.ipfs.kubo")  # it is slow, so the peer may still be importing libp2p
-    from swarm.ipfs.kubo import IpfsUploader
+    @property
+    def uses_kubo(self) -> bool:
+        return bool(self._connection.member.settings.swarm.stores)
 
-    address, is_root = ipfs_address(connection.member.settings, connection.member.url)
-    if not is_root:
-        return IpfsUploader(address, api_key=None, timeout_s=UPLOAD_TIMEOUT_S)
-    return IpfsUploader(
-        url_to_multiaddr(
-            connection.member.url
-        ),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
-        api_key=connection.member.api_key,
-        timeout_s=UPLOAD_TIMEOUT_S,
-        is_root=True,
-        path=urlsplit(connection.member.url).path,
-        key_id=connection.member.trust.key_id if is_https(connection.member.url) else None,
-    )
+    async def send_bundle(self, bundle: bytes, *, via_session: bool) -> bool:
+        """Send compressed blocks. Return False if results go to a separate IPFS API, which takes no bundles."""
+        member = self._connection.member
+        _, is_root = ipfs_address(member.settings, member.url)
+        if is_root:
+            await self._connection.send_bundle(bundle, via_session=via_session)
+        return is_root
+
+    def open_uploader(self) -> IpfsUploader:
+        """Create an uploader for the current endpoint."""
+        import_exclusively("swarm.ipfs.kubo")  # it is slow, so the peer may still be importing libp2p
+        from swarm.ipfs.kubo import IpfsUploader
+
+        member = self._connection.member
+        address, is_root = ipfs_address(member.settings, member.url)
+        if not is_root:
+            return IpfsUploader(address, api_key=None, timeout_s=UPLOAD_TIMEOUT_S)
+        return IpfsUploader(
+            url_to_multiaddr(member.url),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
+            api_key=member.api_key,
+            timeout_s=UPLOAD_TIMEOUT_S,
+            is_root=True,
+            path=urlsplit(member.url).path,
+            key_id=member.trust.key_id if is_https(member.url) else None,
+        )

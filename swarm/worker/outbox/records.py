@@ -1,4 +1,4 @@
-"""The journal's record type, shared by ``upload`` and ``journal``."""
+"""The journal's record type."""
 
 from __future__ import annotations
 
@@ -9,6 +9,9 @@ import attrs
 from swarm.ipfs.frames import CompressedBlock
 from swarm.model import JobId, TaskId
 from swarm.protocol.poll import Done, Failed
+
+#: A task ID and a fence.
+Key = tuple[TaskId, int]
 
 
 class State(enum.StrEnum):
@@ -60,6 +63,6 @@ class JournalRecord:
         return self.size_bytes == len(self.manifest or b"") + sum(block.size_bytes for block in self.blocks)
 
     @property
-    def key(self) -> tuple[TaskId, int]:
+    def key(self) -> Key:
         """The primary key. A task can have results from several leases."""
         return self.task, self.fence

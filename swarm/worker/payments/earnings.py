@@ -12,7 +12,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from functools import partial
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 from urllib.parse import urlsplit
 
 import structlog
@@ -24,40 +24,12 @@ from swarm.model import Address, Cid, TaskId
 from swarm.protocol.poll import Done, Grant, SignedVoucher, VoucherTask
 from swarm.wire import EthereumSettings
 from swarm.worker.payments.voucher_checks import Account, Expected, Objection, VerifiedVoucher, check_voucher
-from swarm.worker.payments.voucher_store import open_voucher_store
+from swarm.worker.payments.voucher_store import VoucherStore, open_voucher_store
 
 log = structlog.get_logger()
 
 #: Few tasks are funded this often.
 _MAX_GENERATION: Final = 16
-
-
-class VoucherStoreProtocol(Protocol):
-    """The part of ``VoucherStore`` that ``Earnings`` uses."""
-
-    def last_voucher(self, escrow: Escrow, payer: Address, payee: Address) -> VerifiedVoucher | None:
-        """Return the channel's voucher with the highest amount."""
-        ...
-
-    def expected(self, task: TaskId, generation: int) -> Expected | None:
-        """Return the reward promised for a completed task."""
-        ...
-
-    async def expect(self, task: TaskId, generation: int, expected: Expected) -> None:
-        """Record a promised reward. May raise ``StoreFull``."""
-        ...
-
-    async def save_voucher(self, kept: VerifiedVoucher, *, tasks: Iterable[tuple[TaskId, int]]) -> None:
-        """Durably store a voucher that pays for these tasks. May raise ``StoreFull``."""
-        ...
-
-    async def save_iou(self, payer: Address, done: Done, iou: str) -> None:
-        """Durably store the IOU for a result. May raise ``StoreFull``."""
-        ...
-
-    async def list_ious(self, payer: Address, *, after_fence: int) -> list[str]:
-        """Return the IOUs for leases with higher fences."""
-        ...
 
 
 def account_of(ethereum: EthereumSettings | None, *, address: Address, payout: Address | None) -> Account | None:
@@ -92,7 +64,7 @@ class Earnings:
 
     def __init__(
         self,
-        store: VoucherStoreProtocol,
+        store: VoucherStore,
         account: Account,
         *,
         seen: Callable[[SignedVoucher], None],

@@ -29,7 +29,7 @@ class Root:
 
 async def test_latest_mark_survives_a_restart(tmp_path: Path) -> None:
     root = Root("first")
-    keeper = MarkKeeper(root, tmp_path / "mark")
+    keeper = MarkKeeper(root, None, tmp_path / "mark")
     async with trio.open_nursery() as nursery:
         nursery.start_soon(keeper.run)
         await wait_all_tasks_blocked()
@@ -38,5 +38,5 @@ async def test_latest_mark_survives_a_restart(tmp_path: Path) -> None:
         await keeper.poll(POLL)
         nursery.cancel_scope.cancel()
 
-    await MarkKeeper(root, tmp_path / "mark").poll(POLL)
+    await MarkKeeper(root, None, tmp_path / "mark").poll(POLL)
     assert root.seen == [None, "first", "second"]

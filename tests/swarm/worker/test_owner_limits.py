@@ -154,7 +154,7 @@ async def test_a_task_whose_result_did_not_fit_is_declined_without_running_again
         send.send_nowait(grant)
     unused = dict.fromkeys(("executors", "tools", "executions", "storage", "clock"))
     machine = SimpleNamespace(leases=SimpleNamespace(started=lambda *_: True))
-    await Slots(machine=machine, uploads=SimpleNamespace(take=take), traffic=traffic, applications=(), **unused).run(
+    await Slots(machine=machine, intake=SimpleNamespace(take=take), traffic=traffic, applications=(), **unused).run(
         grants
     )
     assert [(one.reason, one.ran_s) for one in results] == [("worker_declined", 60.0), ("worker_declined", 0.0)]

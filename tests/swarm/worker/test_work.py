@@ -21,7 +21,7 @@ from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from harness.free_port import free_port
-from harness.memory_api import MemoryApi, MemoryIpfs
+from harness.memory_api import MemoryApi, MemoryDestination, MemoryIpfs
 from harness.patience import TEST_TIMEOUT_S
 from swarm import __version__
 from swarm.apps.crawler.parsing.parser import open_parser
@@ -42,8 +42,7 @@ from swarm.system.net.bind import Bind
 from swarm.system.platform.processes import boottime
 from swarm.wire import ErrorBody, TaskBody
 from swarm.worker.api.client import ApiClient
-from swarm.worker.dispatch import DEFERRED_WAIT_S, MAX_LINGER_S
-from swarm.worker.outbox.block_sender import SendBundle
+from swarm.worker.leasing.control import DEFERRED_WAIT_S, MAX_LINGER_S
 from swarm.worker.outbox.journal import Journal, open_journal
 from swarm.worker.outbox.records import JournalRecord
 from swarm.worker.outbox.upload import BATCH_BYTES, MAX_CONCURRENT_UPLOADS
@@ -126,7 +125,7 @@ async def running_worker(
     executor: ScriptedExecutor | None = None,
     clock: Callable[[], float] = trio.current_time,
     fetched: Callable[[str], None] = lambda _: None,
-    send_bundle: SendBundle | None = None,
+    send_bundle: Callable[..., Any] | None = None,
     reserve_space: Callable[[str, int], Any] | None = None,
     is_online: Callable[[], bool] = lambda: True,
     **settings: Any,
@@ -164,8 +163,7 @@ async def running_worker(
                 blocks=BlockStore(path / "blocks", max_bytes=settings.get("max_disk_bytes", 10**9)),
                 executors=executors,
                 applications=[crawler, Functions()],
-                open_uploader=lambda: ipfs,
-                send_bundle=send_bundle,
+                destination=MemoryDestination(ipfs, send_bundle) if send_bundle else MemoryDestination(ipfs),
                 rng=random.Random(1),
             )
             worker_settings = WorkerSettings(**({"p2p": False, "slots": 3} | settings))
@@ -275,7 +273,7 @@ async def test_a_batch_that_waits_for_a_reservation_blocks_no_other_job(
         await has_room.wait()
         return True
 
-    monkeypatch.setattr("swarm.worker.outbox.upload.JournalRecord", record_call)
+    monkeypatch.setattr("swarm.worker.outbox.intake.JournalRecord", record_call)
     async with running_worker(tmp_path, api, ipfs, reserve_space=reserve):
         task = api.submit(spec={"size": 300_000})
         await has_asked.wait()

@@ -103,7 +103,7 @@ class Crawler(WorkerApplication):
 
     def start(self, services: Services) -> None:
         web, traffic = self.web, services.traffic
-        executions = services.dispatch.executions
+        executions = services.control.executions
         limiter = RequestLimiter(services.machine, executions, services.apply, clock=services.clock, traffic=traffic)
         services.nursery.start_soon(limiter.run)
         self._worker_executors = services.executors

@@ -34,7 +34,7 @@ class Triage:
     def __init__(self, services: Services, network: NetworkCheck, sites: SiteCheck) -> None:
         self._services: Final = services
         self._machine: Final = services.machine
-        self._dispatch: Final = services.dispatch
+        self._control: Final = services.control
         self._network: Final = network
         self._sites: Final = sites
         self._backoff: Final = SelfCheck(min_hosts=1)
@@ -48,7 +48,7 @@ class Triage:
         elif isinstance(result, Executed):
             self._record_responses(result)
         elif isinstance(result, Failure) and result.reason in NETWORK_REASONS:
-            self._dispatch.free_slot(result.grant.fence)
+            self._control.free_slot(result.grant.fence)
             self._services.nursery.start_soon(self._check_network, result)
             return None
         elif isinstance(result, Failure) and result.reason in REACHED_REASONS:
@@ -73,7 +73,7 @@ class Triage:
             self._back_off(failure)
         else:
             self._mark_network_up()
-            await self._dispatch.uploads.take(failure)
+            await self._services.intake.take(failure)
 
     def _mark_network_up(self) -> None:
         """Resume normal work now that the network is known to be up."""
@@ -94,9 +94,9 @@ class Triage:
             log.warning("own_network_suspected", hosts=self._backoff.failed, reason=failure.reason, wait_s=wait_s)
             self._suspected_until = now + wait_s
             self._machine.claims.task_limit = 1
-            self._dispatch.stall(HOLD_SELF_CHECK, NETWORK_DOWN, until=self._suspected_until)
-        self._dispatch.apply(self._machine.leases.release(failure.grant.fence, now))
-        self._dispatch.apply(self._machine.leases.release_unfinished(now))
+            self._control.stall(HOLD_SELF_CHECK, NETWORK_DOWN, until=self._suspected_until)
+        self._control.release(failure.grant.fence)
+        self._services.apply(self._machine.leases.release_unfinished(now))
 
 
 def _is_about_a_site(result: Result) -> bool:

@@ -29,7 +29,7 @@ from swarm.system.net.certificates import trust_certificates
 from swarm.wire import encode
 from swarm.wire.base import ROOTS_HEADER
 from swarm.worker.api.session import run_session
-from swarm.worker.outbox.ipfs_address import open_uploader, url_to_multiaddr
+from swarm.worker.outbox.ipfs_address import Destination, url_to_multiaddr
 from tests.swarm.api_server import StubServer, open_stub_server, refusal
 from tests.swarm.worker.api.test_client import connect, make_certificate, poll_request
 
@@ -89,7 +89,7 @@ async def test_worker_needs_only_the_link(alice: Identity, tmp_path: Path, host:
     ):
         assert (await connection.poll(poll_request())).n == 1
         assert len(root.polls) == 1
-        uploader = open_uploader(connection)
+        uploader = Destination(connection).open_uploader()
         await trio.to_thread.run_sync(uploader.put_blocks, [BLOCK])
         uploader.close()
         assert "/api/v0/dag/import" in root.requested_paths

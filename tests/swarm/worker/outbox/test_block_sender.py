@@ -3,12 +3,13 @@
 import random
 from contextlib import closing
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import trio
 from trio.testing import MockClock
 
-from harness.memory_api import MemoryIpfs
+from harness.memory_api import MemoryDestination, MemoryIpfs
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.ipfs.blocks import BlockStore
@@ -19,10 +20,14 @@ from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file
 
 
+def record_holds(holds):
+    return SimpleNamespace(stall=lambda reason, _stall: holds.append(reason), resume=holds.remove)
+
+
 async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: MockClock) -> None:
     ipfs = MemoryIpfs()
     bundled: list[str] = []
-    holds: list[str] = []
+    holds = []
     no_storage: Any = None  # the records contain their blocks
 
     async def send_bundle(bundle: bytes, **_: bool) -> bool:
@@ -30,13 +35,7 @@ async def test_bundles_replace_a_failing_ipfs_api_for_a_while(autojump_clock: Mo
         return True
 
     sender = BlockSender(
-        no_storage,
-        open_uploader=lambda: ipfs,
-        send_bundle=send_bundle,
-        hold=holds.append,
-        resume=holds.remove,
-        rng=random.Random(0),
-        uses_kubo=lambda: True,
+        no_storage, MemoryDestination(ipfs, send_bundle, uses_kubo=True), record_holds(holds), None, random.Random(0)
     )
 
     async def send(body: bytes) -> str:
@@ -73,14 +72,7 @@ async def test_batches_that_time_out_together_are_retried_in_turn(autojump_clock
         delivered.extend(cid for cid, _ in read_bundle(bundle))
         return True
 
-    sender = BlockSender(
-        None,
-        open_uploader=MemoryIpfs,
-        send_bundle=send_bundle,
-        hold=print,
-        resume=print,
-        rng=random.Random(0),
-    )
+    sender = BlockSender(None, MemoryDestination(MemoryIpfs(), send_bundle), record_holds([]), None, random.Random(0))
     blocks = [compress_file(bytes([number]))[0] for number in range(4)]
     records = [JournalRecord(task=one.cid, fence=1, state=State.STORED, size_bytes=1, blocks=(one,)) for one in blocks]
     with trio.fail_after(400):
@@ -98,7 +90,7 @@ async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
     async def send_bundle(bundle: bytes, **_: bool) -> bool:
         return all(CompressedBlock.from_frame(cid, frame) for cid, frame in read_bundle(bundle))
 
-    holds: list[str] = []
+    holds = []
     data = random.Random(0).randbytes(600_000)
     with closing(BlockStore(tmp_path, max_bytes=None, sync=False)) as blocks:
         storage = Storage(blocks, owed=list)
@@ -110,12 +102,7 @@ async def test_a_damaged_block_is_reported_as_lost_once_the_root_rejects_it(
             task=manifest.task, fence=1, state=State.STORED, manifest=encode_manifest(manifest), size_bytes=len(data)
         )
         sender = BlockSender(
-            storage,
-            open_uploader=MemoryIpfs,
-            send_bundle=send_bundle,
-            hold=holds.append,
-            resume=holds.remove,
-            rng=random.Random(0),
+            storage, MemoryDestination(MemoryIpfs(), send_bundle), record_holds(holds), None, random.Random(0)
         )
         assert await sender.send([record]) == {}
         (pack,) = (tmp_path / "packs").iterdir()

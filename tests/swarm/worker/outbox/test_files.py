@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.memory_api import MemoryDestination
 from swarm.content.manifest import Manifest, UrlOutcome, encode_manifest
 from swarm.errors import IpfsUnreachable
 from swarm.executors.base import TaskFailed
@@ -20,6 +21,7 @@ from swarm.worker.outbox.files import store_file
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage
 from tests.swarm.worker.inputs.harness import ID, generate
+from tests.swarm.worker.outbox.test_block_sender import record_holds
 
 
 @pytest.fixture
@@ -56,13 +58,6 @@ async def test_interrupted_upload_does_not_start_again(storage: Storage, autojum
         received.extend(cid for cid, _ in read_bundle(bundle))
         return True
 
-    sender = BlockSender(
-        storage,
-        open_uploader=pytest.fail,
-        hold=lambda _: None,
-        resume=lambda _: None,
-        rng=random.Random(0),
-        send_bundle=send_bundle,
-    )
+    sender = BlockSender(storage, MemoryDestination(None, send_bundle), record_holds([]), None, random.Random(0))
     assert await sender.send([record]) == {}
     assert sorted(received) == sorted(build(data).blocks)

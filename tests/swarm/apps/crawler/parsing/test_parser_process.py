@@ -27,7 +27,7 @@ from swarm.executors.base import Tools
 from swarm.ipfs.blocks import BlockStore
 from swarm.protocol.poll import Grant
 from swarm.wire import TaskBody
-from swarm.worker.dispatch import Counters
+from swarm.worker.metrics import Counters
 from swarm.worker.outbox.storage import Storage
 from tests.process_state import Baseline
 
