@@ -112,7 +112,7 @@ def apply_owner_limits(
         cap=cap,
         max_body_bytes=settings.max_body_bytes,
         at_cap=duty.update,
-        measure_unsent=resources.journal.measure_unsent,
+        journal=resources.journal,
     )
     stack.enter_context(traffic.follow(resources.byte_counter))
     return duty, traffic

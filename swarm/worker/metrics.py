@@ -75,9 +75,6 @@ class Counters:
     def add_downloaded(self, size_bytes: int) -> None:
         self.bytes_downloaded += size_bytes
 
-    def add_shared(self, size_bytes: int) -> None:
-        self.bytes_shared += size_bytes
-
     def add_result(self, manifest: Manifest) -> None:
         self.items += sum(outcome.record_count or 0 for outcome in manifest.outcomes)
         urls = [outcome.url for outcome in manifest.outcomes if outcome.reason is None]

@@ -111,8 +111,8 @@ class PeerHandle:
         root: Callable[[], PeerSettings | None],
         on_announcement: Callable[[Announcement], None],
         opened: Callable[[Peer], None],
-        on_peers: Callable[[Peers], None] = lambda _: None,
-        root_url: Callable[[], str] = lambda: "http://localhost",
+        on_peers: Callable[[Peers], None] | None = None,
+        root_url: Callable[[], str],
     ) -> None:
         """Run the peer until it is asked to stop, and close its connections.
 
@@ -145,7 +145,8 @@ class PeerHandle:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_listen, peer, on_announcement)
                 nursery.start_soon(_follow_root, peer, root, root_url)
-                nursery.start_soon(_watch_peers, peer, on_peers)
+                if on_peers is not None:
+                    nursery.start_soon(_watch_peers, peer, on_peers)
                 await self._leaving.wait()
                 nursery.cancel_scope.cancel()
             self.peer = None

@@ -408,15 +408,15 @@ class _Pipeline:
         resources = self._resources
         if traffic is None:  # a limited connection is not spent on other workers
             self.p2p.inputs = InputServer(
-                self._input_cache.get_file, key_id=resources.connection.member.key_id, on_sent=self._counters.add_shared
+                self._input_cache.get_file, key_id=resources.connection.member.key_id, counters=self._counters
             )
         inputs = Inputs(
             resources.connection.api,
             self._input_cache,
             lambda: self.p2p.peer,
             traffic,
-            self._counters.add_downloaded,
-            track=self._copies.add,
+            counters=self._counters,
+            copies=self._copies,
             preparations=self._preparations,
             read_result=self.storage.get,
         )

@@ -27,6 +27,7 @@ from swarm.system.files.atomic import write_private
 from swarm.system.net.byte_counts import ByteCounter
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import Count, Response, decode
+from swarm.worker.outbox.journal import Journal
 from swarm.worker.results import Deferred, Executed, Failure, Result
 
 log = structlog.get_logger()
@@ -108,7 +109,7 @@ class Traffic:
         cap: the monthly cap, if any.
         max_body_bytes: the size limit per page.
         at_cap: called whenever a transfer or a request finds that the cap has been reached.
-        measure_unsent: returns the size of the results that are waiting to be uploaded.
+        journal: holds the results that are waiting to be uploaded.
 
     Attributes:
         on_backlog: called with the time for which the bandwidth is used up, whenever that exceeds ``BURST_S``.
@@ -121,10 +122,10 @@ class Traffic:
         cap: MonthlyCap | None,
         max_body_bytes: int,
         at_cap: Callable[[], None],
-        measure_unsent: Callable[[], int] = lambda: 0,
+        journal: Journal | None = None,
     ) -> None:
         self.on_backlog: Callable[[float], None] = lambda _: None
-        self._measure_unsent = measure_unsent
+        self._journal = journal
         self._uploading_bytes = 0
         #: The size of each task's result that did not fit in the cap.
         self.oversized: Final[LRUCache[TaskId, int]] = LRUCache(10_000)
@@ -178,7 +179,8 @@ class Traffic:
         """Hold a part of the cap for an upload, or raise ``TaskDeclined`` if it does not fit."""
         if self._cap is not None and size_bytes:
             room_bytes = self._cap.remaining_bytes + UPLOAD_GRACE * self._cap.limit_bytes
-            if size_bytes + self._uploading_bytes + self._measure_unsent() > room_bytes:
+            unsent_bytes = 0 if self._journal is None else self._journal.measure_unsent()
+            if size_bytes + self._uploading_bytes + unsent_bytes > room_bytes:
                 self._check_cap(self._cap)
                 raise TaskDeclined(
                     f"a result of {format_bytes(size_bytes)} exceeds what is left of this worker's monthly traffic cap",

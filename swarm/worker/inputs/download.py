@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable
-from typing import Final, Protocol
+from collections.abc import Awaitable, Callable, Collection
+from typing import TYPE_CHECKING, Final
 
 import attrs
 import structlog
@@ -24,13 +24,16 @@ from swarm.errors import ClosedError, SwarmError, UnreachableError
 from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Cid
-from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability, Permit
+from swarm.protocol.inputs import MAX_ROOT_REQUESTS, Availability
 from swarm.system.net.backoff import backoff
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.usage import get_usage
 from swarm.worker.preparations import get_progress
 from swarm.worker.traffic import Traffic
+
+if TYPE_CHECKING:
+    from swarm.peer.node import Peer
 
 log = structlog.get_logger()
 
@@ -59,16 +62,6 @@ RETRY_S: Final = 5.0
 MAX_RETRY_S: Final = 600.0
 
 
-class InputPeers(Protocol):
-    """The part of ``swarm.peer.node.Peer`` that fetches inputs."""
-
-    def list_workers(self) -> Iterable[str]: ...
-
-    async def present_permit(self, peer_id: str, permit: Permit) -> Availability: ...
-
-    async def fetch_blocks(self, peer_id: str, cids: Collection[Cid], *, timeout_s: float) -> dict[Cid, bytes]: ...
-
-
 @attrs.define(eq=False)
 class _Offer:
     """The leaves that a peer has, and those that it has requested from the root."""
@@ -91,7 +84,7 @@ class Download:
         self,
         file: BlockFile,
         root: RootSource,
-        get_peers: Callable[[], InputPeers | None],
+        get_peers: Callable[[], Peer | None],
         traffic: Traffic | None,
         on_received: Callable[[int], object],
     ) -> None:
@@ -209,7 +202,7 @@ class Download:
                 self._offers[peer_id] = _Offer()
                 nursery.start_soon(self._supervise, self._use_peer, peers, peer_id)
 
-    async def _use_peer(self, peers: InputPeers, peer_id: str) -> None:
+    async def _use_peer(self, peers: Peer, peer_id: str) -> None:
         delays = backoff(RETRY_S, MAX_RETRY_S)
         while peer_id in peers.list_workers():
             try:
@@ -228,7 +221,7 @@ class Download:
         self._offers[peer_id] = _Offer(present, availability.requested, has_responded=True)
         self._notify()
 
-    async def _fetch_offered(self, peers: InputPeers, peer_id: str) -> bool:
+    async def _fetch_offered(self, peers: Peer, peer_id: str) -> bool:
         """Fetch some leaves from a peer. Return False if it has none that are needed.
 
         Raises:

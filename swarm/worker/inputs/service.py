@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -21,14 +21,19 @@ from swarm.model import Cid, JobId
 from swarm.protocol.inputs import PERMIT_TTL_S
 from swarm.wire import TaskBody
 from swarm.wire.preparations import FILES
+from swarm.worker.copies import JobCopies
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
-from swarm.worker.inputs.download import Download, InputPeers
+from swarm.worker.inputs.download import Download
 from swarm.worker.inputs.root import InputApi, RootSource
 from swarm.worker.inputs.usage import get_usage
+from swarm.worker.metrics import Counters
 from swarm.worker.outbox.storage import Storage
 from swarm.worker.preparations import Preparations, Progress
 from swarm.worker.traffic import Traffic
+
+if TYPE_CHECKING:
+    from swarm.peer.node import Peer
 
 INPUTS_DIRECTORY: Final = "inputs"
 MAX_APPROVALS: Final = 1_000
@@ -55,8 +60,6 @@ class Inputs:
     Args:
         get_peers: Returns the worker's peer, or None while it has none.
         traffic: The owner's limits on downloads, if any.
-        on_received: Called with the size of each leaf that is downloaded.
-        track: Records that a job uses an input.
         read_result: Returns a block of the worker's own results, if it has that.
     """
 
@@ -64,18 +67,18 @@ class Inputs:
         self,
         api: InputApi,
         cache: InputCache,
-        get_peers: Callable[[], InputPeers | None],
-        traffic: Traffic | None = None,
-        on_received: Callable[[int], object] = lambda _: None,
+        get_peers: Callable[[], Peer | None],
+        traffic: Traffic | None,
         *,
-        track: Callable[[JobId, list[Cid]], None] = lambda _job, _cids: None,
+        counters: Counters,
+        copies: JobCopies,
         preparations: Preparations | None = None,
         read_result: Callable[[Cid], Awaitable[bytes | None]] | None = None,
     ) -> None:
         self._read_result = read_result
         self._preparations = preparations or Preparations()
-        self._track = track
-        self._on_received = on_received
+        self._copies = copies
+        self._counters = counters
         self._get_peers = get_peers
         self._traffic = traffic
         self._api = api
@@ -110,7 +113,7 @@ class Inputs:
                 raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} is invalid: {exc}", retryable=False) from exc
         if len(block) != ref.size_bytes:
             raise TaskFailed(INPUT_UNAVAILABLE, f"the input {ref.cid} does not have its declared size", retryable=False)
-        self._on_received(len(block))
+        self._counters.add_downloaded(len(block))
         get_usage().downloaded_bytes += len(block)
         if self._traffic is not None:
             await self._traffic.receive(len(block), prepaid_bytes=0.0)
@@ -121,7 +124,7 @@ class Inputs:
             if not source.is_approved:
                 await source.fetch_permit()
             self._approved[job, source.ref.cid] = None
-            self._track(job, [source.ref.cid])
+            self._copies.add(job, [source.ref.cid])
 
     async def _download(self, file: BlockFile, source: RootSource) -> None:
         if len(file.leaves) > 1:
@@ -131,7 +134,7 @@ class Inputs:
         if file.missing:
             job = get_usage().job
             with self._preparations.track(Progress(FILES, {job} if job else set())):
-                await Download(file, source, self._get_peers, self._traffic, self._on_received).run()
+                await Download(file, source, self._get_peers, self._traffic, self._counters.add_downloaded).run()
 
     async def _copy_results(self, file: BlockFile) -> None:
         """Take the leaves that this worker has produced. The root has confirmed that the requester has them too."""

@@ -11,6 +11,7 @@ from cachetools import LRUCache
 from swarm.model import Cid
 from swarm.protocol.inputs import Availability, Permit, is_valid_permit
 from swarm.worker.inputs.blocks import BlockFile
+from swarm.worker.metrics import Counters
 
 #: More than a worker has connections. An evicted peer presents its permit again before its next request.
 MAX_PEERS: Final = 1_024
@@ -23,7 +24,6 @@ class InputServer:
         get_file: Returns a cached input, which may be incomplete.
         key_id: The swarm's key.
         wall: Returns Unix time.
-        on_sent: Called with the size of each leaf that is served.
     """
 
     def __init__(
@@ -31,10 +31,10 @@ class InputServer:
         get_file: Callable[[Cid], BlockFile | None],
         *,
         key_id: str,
+        counters: Counters,
         wall: Callable[[], float] = time.time,
-        on_sent: Callable[[int], object] = lambda _: None,
     ) -> None:
-        self._on_sent = on_sent
+        self._counters = counters
         self._get_file = get_file
         self._key_id = key_id
         self._wall = wall
@@ -53,7 +53,7 @@ class InputServer:
     async def read(self, peer_id: str, cid: Cid) -> bytes | None:
         for file in map(self._get_file, self._get_permits(peer_id)):
             if file is not None and (block := await file.read(cid)) is not None:
-                self._on_sent(len(block))
+                self._counters.bytes_shared += len(block)
                 return block
         return None
 

@@ -86,7 +86,7 @@ class Storage:
     Args:
         blocks: the underlying block store.
         owed: returns the root CIDs of all content that the journal refers to.
-        buffer_limit: returns the number of bytes that may be buffered in memory.
+        buffer_limit: returns the number of bytes that may be buffered in memory. By default, none are.
         keeps_copies: whether results stay on disk after the root has accepted them.
     """
 
@@ -95,7 +95,7 @@ class Storage:
         blocks: BlockStore,
         *,
         owed: Callable[[], Iterable[Cid]],
-        buffer_limit: Callable[[], int] = lambda: 0,
+        buffer_limit: Callable[[], int] | None = None,
         keeps_copies: bool = True,
     ) -> None:
         self.keeps_copies = keeps_copies
@@ -135,7 +135,8 @@ class Storage:
             is_small = len(data) <= MAX_INLINE_BYTES
             blocks = compress_file(data) if is_small else await trio.to_thread.run_sync(compress_file, data)
             root = blocks[-1]
-            if len(data) <= LEAF_BYTES and self._buffered_bytes + len(root.frame) <= self._buffer_limit():
+            limit = self._buffer_limit
+            if len(data) <= LEAF_BYTES and limit is not None and self._buffered_bytes + len(root.frame) <= limit():
                 await self._store_block(fence, root)
             else:
                 self._pins.setdefault(fence, set()).add(root.cid)
@@ -260,10 +261,6 @@ class Storage:
     async def get(self, cid: Cid) -> bytes | None:
         """Read a block for a peer, or return None if it is missing."""
         return await trio.to_thread.run_sync(self._blocks.get, cid)
-
-    def blocks_of(self, root: Cid) -> Iterator[tuple[Cid, bytes]]:
-        """Yield the blocks of ``read_compressed``, decompressed."""
-        return ((block.cid, decompress(block.frame)) for block in self.read_compressed(root))
 
     def read_compressed(self, root: Cid, *, verify_leaves: bool = True) -> Iterator[CompressedBlock]:
         """Yield all stored blocks under a CID, starting with the root block. Call this from a thread.

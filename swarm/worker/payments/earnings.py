@@ -70,7 +70,7 @@ class Earnings:
         seen: Callable[[SignedVoucher], None],
         swarm_rpc: str | None = None,
         max_unpaid: int,
-        trust: Callable[[bool], None] = lambda _: None,
+        trust: Callable[[bool], None],
     ) -> None:
         #: The node URL from the swarm's settings, if it is safe to contact.
         self.swarm_rpc: Final = swarm_rpc
@@ -180,7 +180,7 @@ async def open_earnings(
     root_url: str,
     seen: Callable[[SignedVoucher], None],
     max_unpaid: int,
-    trust: Callable[[bool], None] = lambda _: None,
+    trust: Callable[[bool], None],
 ) -> AsyncIterator[Earnings | None]:
     """Open the voucher store and yield the worker's earnings, or None if the swarm has no payer.
 

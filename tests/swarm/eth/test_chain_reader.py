@@ -169,6 +169,7 @@ async def test_invalid_rpc_url_in_settings_is_ignored(rpc: str, tmp_path: Any) -
         root_url="https://root.example",
         seen=lambda _: None,
         max_unpaid=9,
+        trust=lambda _: None,
     ) as earnings:
         assert earnings is not None
         assert earnings.swarm_rpc is None

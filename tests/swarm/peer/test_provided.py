@@ -177,7 +177,13 @@ async def test_content_added_before_peer_starts_is_advertised(tmp_path: Path) ->
     async with open_peer(config("root", dht=True)) as root, trio.open_nursery() as nursery:
         alice = member(root, provide_interval_s=0.01)
         run = partial(
-            handle.run, alice, storage, root=lambda: None, on_announcement=lambda _: None, opened=lambda _: None
+            handle.run,
+            alice,
+            storage,
+            root=lambda: None,
+            root_url=lambda: "http://localhost",
+            on_announcement=lambda _: None,
+            opened=lambda _: None,
         )
         nursery.start_soon(run)
         await eventually(lambda: has_provider(root, CIDS[0]))

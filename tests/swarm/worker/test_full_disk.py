@@ -102,7 +102,7 @@ async def test_eviction_without_space_keeps_the_blocks(tmp_path: Path, log_outpu
 async def test_reward_that_cannot_be_saved_raises_store_full(tmp_path: Path) -> None:
     path, task = tmp_path / "vouchers.db", TASKS[0]
     async with open_voucher_store(path, clock=lambda: 0.0) as store:
-        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda _: None)
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda _: None, trust=lambda _: None)
         with full_disk(), pytest.raises(StoreFull):
             await earnings.expect(grant(task), task.result)
         await earnings.expect(grant(task), task.result)

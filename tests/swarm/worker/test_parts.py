@@ -22,6 +22,7 @@ from swarm.errors import ConfigurationError, StoreFull
 from swarm.executors.base import Execution, TaskFailed, Tools
 from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.cid import LEAF_BYTES, build
+from swarm.ipfs.frames import decompress
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import Failed, Grant
 from swarm.system.platform.processes import boottime
@@ -128,7 +129,7 @@ async def test_multi_block_content_is_read_back(tmp_path: Path) -> None:
     storage = Storage(BlockStore(tmp_path / "blocks", max_bytes=None), owed=list)
     ref = await storage.store(1, bytes(2 * LEAF_BYTES + 1))
 
-    blocks = dict(storage.blocks_of(ref.cid))
+    blocks = {block.cid: decompress(block.frame) for block in storage.read_compressed(ref.cid)}
     assert ref.size_bytes == 2 * LEAF_BYTES + 1
     assert ref.cid in blocks
     assert sum(len(block) for block in blocks.values()) > LEAF_BYTES
@@ -187,7 +188,7 @@ async def test_missing_block_raises_content_lost(tmp_path: Path) -> None:
     leaf = next(cid for cid in blocks.cids() if cid != ref.cid)
     blocks.delete(leaf)
     with pytest.raises(ContentLostError):
-        list(storage.blocks_of(ref.cid))
+        list(storage.read_compressed(ref.cid))
 
 
 # Execution

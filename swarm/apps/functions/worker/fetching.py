@@ -9,7 +9,7 @@ import socket
 import struct
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -26,9 +26,12 @@ from swarm.wire import decode
 from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.blocks import BlockFile
 from swarm.worker.inputs.cache import InputCache
-from swarm.worker.inputs.download import Download, InputPeers
+from swarm.worker.inputs.download import Download
 from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.service import MAX_REQUESTS
+
+if TYPE_CHECKING:
+    from swarm.peer.node import Peer
 
 #: The hub reads a whole file before it answers. If the link is lost, the agent ends the worker much sooner.
 _TIMEOUT_S: Final = 3600.0
@@ -43,7 +46,7 @@ class Fetcher:
         self,
         api: ApiClient,
         cache: InputCache,
-        get_peers: Callable[[], InputPeers | None],
+        get_peers: Callable[[], Peer | None],
         start_soon: Callable[..., None],
     ) -> None:
         self._api: Final = api

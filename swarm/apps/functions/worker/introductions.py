@@ -71,7 +71,14 @@ async def _run_peer(
             opened(peer)
             nursery.start_soon(_dial_introduced, peer, path)
 
-        await handle.run(config, storage, root=lambda: None, on_announcement=lambda _: None, opened=start_dialling)
+        await handle.run(
+            config,
+            storage,
+            root=lambda: None,
+            root_url=lambda: "http://localhost",
+            on_announcement=lambda _: None,
+            opened=start_dialling,
+        )
         nursery.cancel_scope.cancel()
 
 

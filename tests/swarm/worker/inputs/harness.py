@@ -7,6 +7,7 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import trio
@@ -18,8 +19,8 @@ from swarm.protocol.inputs import Permit, sign_permit
 from swarm.protocol.signing import peer_id_from_seed
 from swarm.wire import TaskBody
 from swarm.worker.inputs.cache import InputCache
-from swarm.worker.inputs.download import InputPeers
 from swarm.worker.inputs.service import Inputs
+from swarm.worker.metrics import Counters
 from swarm.worker.traffic import Traffic
 
 SWARM_SEED = bytes(32)
@@ -48,7 +49,7 @@ class Worker:
         *,
         max_bytes: int = 100 * LEAF_BYTES,
         peer_id: str = "",
-        peers: InputPeers | None = None,
+        peers=None,
         traffic: Traffic | None = None,
     ) -> None:
         self.sent: list[Cid] = []
@@ -59,7 +60,15 @@ class Worker:
         self._peer_id = peer_id
         self._blocks: dict[Cid, bytes] = {}
         self.results: dict[Cid, bytes] = {}
-        self._inputs = Inputs(self, self.cache, lambda: peers, traffic, read_result=self._read_result)
+        self._inputs = Inputs(
+            self,
+            self.cache,
+            lambda: peers,
+            traffic,
+            counters=Counters(trio.current_time),
+            copies=Mock(),
+            read_result=self._read_result,
+        )
 
     def open(
         self, data: bytes, name: str = "model.bin", *, is_directory: bool = False

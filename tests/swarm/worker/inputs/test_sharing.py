@@ -20,6 +20,7 @@ from swarm.model import Cid
 from swarm.peer.node import Peer, open_peer
 from swarm.protocol.inputs import PERMIT_TTL_S, Availability, Permit, sign_permit
 from swarm.worker.inputs.sharing import InputServer
+from swarm.worker.metrics import Counters
 from tests.swarm.worker.inputs.harness import KEY_ID, SWARM_SEED, Worker, generate
 
 DATA = generate(6)
@@ -41,7 +42,9 @@ async def test_input_is_served_only_against_a_valid_permit(tmp_path: Path, optio
     await holder.use(DATA)
     await holder.use(other)
     async with open_pair(**options) as (alice, bob):
-        alice.serve_inputs(InputServer(holder.cache.get_file, key_id=KEY_ID, wall=lambda: now))
+        alice.serve_inputs(
+            InputServer(holder.cache.get_file, key_id=KEY_ID, counters=Counters(trio.current_time), wall=lambda: now)
+        )
 
         async def fetch() -> dict[Cid, bytes]:
             return await bob.fetch_blocks(alice.id, LEAVES[-1:], timeout_s=TEST_TIMEOUT_S)
@@ -74,7 +77,7 @@ async def test_workers_exchange_blocks_while_they_download(tmp_path: Path) -> No
         workers = [Worker(tmp_path / peer.id, peer_id=peer.id, peers=peer) for peer in peers]
         first, second = workers
         for peer, worker in zip(peers, workers, strict=True):
-            peer.serve_inputs(InputServer(worker.cache.get_file, key_id=KEY_ID))
+            peer.serve_inputs(InputServer(worker.cache.get_file, key_id=KEY_ID, counters=Counters(trio.current_time)))
 
         def count_present(worker: Worker) -> int:
             file = worker.cache.get_file(DAG.root)

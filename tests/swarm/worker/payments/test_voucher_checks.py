@@ -217,7 +217,7 @@ async def test_voucher_that_lists_another_result_leaves_the_task_unpaid(tmp_path
 async def test_ious_are_listed_in_voucher_order_and_expire(tmp_path: Path) -> None:
     path, now = tmp_path / "vouchers.db", 0.0
     async with open_voucher_store(path, clock=lambda: now) as store:
-        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda _: None)
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda _: None, trust=lambda _: None)
         await earnings.expect(grant(TASKS[2]), TASKS[2].result)
         for fence, item in enumerate(TASKS, 1):
             await earnings.save_iou(Done(task=item.task, fence=fence, cid=item.result), f"iou {fence}")
@@ -238,6 +238,7 @@ async def test_vouchers_persist_and_are_readable_while_store_is_open(tmp_path: P
             ACCOUNT,
             max_unpaid=16,
             seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
+            trust=lambda _: None,
         )
         for item in TASKS:
             await earnings.expect(grant(item), item.result)
@@ -256,6 +257,7 @@ async def test_vouchers_persist_and_are_readable_while_store_is_open(tmp_path: P
             ACCOUNT,
             max_unpaid=16,
             seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
+            trust=lambda _: None,
         )
         assert seen == {PAYER: 2 * REWARD + 1}
         with trio.fail_after(TEST_TIMEOUT_S):
@@ -285,6 +287,7 @@ async def test_voucher_lost_to_full_disk_is_covered_by_next(tmp_path: Path) -> N
             ACCOUNT,
             max_unpaid=16,
             seen=lambda voucher: seen.update({voucher.payer: int(voucher.cumulative_wei)}),
+            trust=lambda _: None,
         )
         for item in TASKS:
             await earnings.expect(grant(item), item.result)
@@ -300,18 +303,18 @@ async def test_unpaid_tasks_persist_across_restart(tmp_path: Path) -> None:
     proof = CompletionProof(generation=1, signature="0x" + "1" * 130)
     first, second = (Done(task=item.task, fence=1, cid=item.result, proof=proof) for item in TASKS[:2])
     async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
-        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None, trust=lambda _: None)
         for item in TASKS[:2]:
             await earnings.expect(grant(item), item.result)
         await earnings.take([signed_voucher(0, 1)])
     async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
-        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None, trust=lambda _: None)
         assert (earnings.awaits(first), earnings.awaits(second)) == (False, True)
 
 
 async def test_task_without_voucher_reward_is_not_tracked(tmp_path: Path) -> None:
     async with open_voucher_store(tmp_path / "vouchers.db", clock=lambda: 1_000.0) as store:
-        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None)
+        earnings = Earnings(store, ACCOUNT, max_unpaid=16, seen=lambda voucher: None, trust=lambda _: None)
         await earnings.expect(grant(TASKS[0], voucher_wei=None), TASKS[0].result)
         assert store.expected(TASKS[0].task, 1) is None
 
@@ -364,7 +367,14 @@ async def test_public_root_cannot_set_private_rpc_url(tmp_path: Path, rpc: str, 
     paid = EthereumSettings(network="hardhat", chain_id=31337, contract=OTHER, payer=PAYER, rpc=rpc)
     path = tmp_path / "vouchers.db"
     async with open_earnings(
-        paid, path, address=PAYEE, payout=None, max_unpaid=16, root_url=root_url, seen=lambda voucher: None
+        paid,
+        path,
+        address=PAYEE,
+        payout=None,
+        max_unpaid=16,
+        root_url=root_url,
+        seen=lambda voucher: None,
+        trust=lambda _: None,
     ) as earnings:
         assert earnings is not None
     ((account, stored),) = read_voucher_store(path)
