@@ -195,8 +195,7 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         raise click.UsageError("--discover and LINK cannot be used together")
     if link is not None and (commands := difflib.get_close_matches(link, COMMANDS)):
         raise click.UsageError(f"{link} is not a join link; did you mean 'swarm-worker {commands[0]} [OPTIONS]'?")
-    if link is None and not discover:
-        options = _recall_options(options)
+    options = _recall_options(options, link, discover=discover)
     settings = load_settings(options)
     warn_about_comments(WorkerSettings, ENVIRONMENT_PREFIX)
     described = None
@@ -253,9 +252,9 @@ def worker(link: str | None, discover: bool, **options: Any) -> None:
         _run_worker(start_worker, settings, link, options, say)
 
 
-def _recall_options(given: dict[str, Any]) -> dict[str, Any]:
+def _recall_options(given: dict[str, Any], link: str | None, *, discover: bool) -> dict[str, Any]:
     """Repeat the last run for a person who gives no options. A script or service must be able to withdraw one."""
-    if has_options(given) or not os.isatty(0):
+    if link is not None or discover or has_options(given) or not os.isatty(0):
         return given
     arguments = keep_last_options(load_settings(given).data.expanduser())
     kept = worker.make_context("swarm-worker", arguments).params
