@@ -364,9 +364,12 @@ class Scene:
         name: str = "root",
         env: Mapping[str, str] | None = None,
         waits: RecoveryWaits | None = None,
+        applications: Sequence[str] | None = None,
     ) -> Root:
-        """Start a root and wait until it is ready."""
+        """Start a root and wait until it is ready. ``applications`` is as for ``worker``."""
         root = Root(self, options, netns=netns, host=host, port=port or free_port(), name=name, env=env, waits=waits)
+        if applications is not None:
+            root.program = [sys.executable, "-m", "harness.custom_root", ",".join(applications)]
         root.start()
         return root
 
@@ -438,6 +441,7 @@ class Root:
     ) -> None:
         self.env = env
         self.waits = waits
+        self.program = ["swarm-root"]
         self.scene = scene
         self.options = options
         self.netns = netns
@@ -454,7 +458,7 @@ class Root:
         self.process = self.scene.start(
             self.name,
             [
-                *("swarm-root", "run"),
+                *(*self.program, "run"),
                 *("--data", str(self.data)),
                 *("--bind", f"{self.host}:{self.port}"),
                 *("--ready-file", str(self._ready_file)),

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import io
 import re
 from pathlib import Path
 from typing import Final
 
-import structlog
-
-from swarm.errors import ConfigurationError, MalformedInput
-
-log = structlog.get_logger()
+from swarm.errors import ConfigurationError
+from swarm.system.text.decoding import decode_text
 
 #: About a screen of a phone, so that the instructions for joining stay in reach.
 MAX_CHARACTERS: Final = 2_000
@@ -37,26 +33,15 @@ def read_about(path: Path | None) -> tuple[str, ...]:
         raise ConfigurationError(
             f"cannot read --about {path}: {exc.strerror}", hint="pass the path of a text file"
         ) from exc
-    blocks = re.split(_BREAK, "\n".join(_decode(data, path).splitlines()))
+    text = decode_text(data)
+    if "\0" in text or text.startswith("{\\rtf"):
+        raise ConfigurationError(f"--about {path} is not plain text", hint=_AS_UTF8)
+    blocks = _BREAK.split("\n".join(text.splitlines()))
     paragraphs = tuple(" ".join(block.split()) for block in blocks if block.strip())
     if len(data) > _MAX_BYTES or sum(map(len, paragraphs)) > MAX_CHARACTERS:
         raise ConfigurationError(f"--about {path} is too long", hint=f"shorten it to {MAX_CHARACTERS:,} characters")
+    if "\N{REPLACEMENT CHARACTER}" in text:
+        raise ConfigurationError(f"--about {path} has damaged characters", hint=_AS_UTF8)
     if not paragraphs:
         raise ConfigurationError(f"--about {path} is empty", hint="describe the project in it, or omit the option")
     return paragraphs
-
-
-def _decode(data: bytes, path: Path) -> str:
-    from swarm.apps.crawler.inputs.plain_text import UNREADABLE, open_text
-
-    try:
-        text = open_text(io.BytesIO(data))
-    except MalformedInput as exc:
-        raise ConfigurationError(f"--about {path} is {exc}", hint=_AS_UTF8) from exc
-    with text.lines as lines:
-        content = lines.read()
-    if UNREADABLE in content[:MAX_CHARACTERS]:
-        raise ConfigurationError(f"--about {path} has damaged characters", hint=_AS_UTF8)
-    if text.guessed:
-        log.warning("about_encoding_guessed", encoding=text.encoding, todo=f"if --about looks wrong, {_AS_UTF8}")
-    return content.lstrip("\N{ZERO WIDTH NO-BREAK SPACE}")

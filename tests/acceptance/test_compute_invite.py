@@ -19,7 +19,8 @@ def test_only_the_printed_options_make_a_worker_accept_code(scene):
     scene.worker(root, "--p2p", "off", "--name", "link", name="link", link=link)
     scene.worker(root, "--p2p", "off", "--name", "line", *options, name="line", link=link)
 
-    kinds = {worker["name"]: worker["kinds"] for worker in root.api.call("GET", "/v1/workers").ok()["items"]}
+    until(lambda: all("name" in worker for worker in root.api.workers()), "both workers' first polls")
+    kinds = {worker["name"]: worker["kinds"] for worker in root.api.workers()}
     assert (CODE_KIND in kinds["link"], "crawl-page" in kinds["link"]) == (False, True)
     assert (CODE_KIND in kinds["line"], "crawl-page" in kinds["line"]) == (True, False)
 

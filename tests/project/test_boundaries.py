@@ -2,23 +2,25 @@
 
 from __future__ import annotations
 
+import graphlib
 import re
 import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import grimp
 import pytest
 
 from harness.checkout import PACKAGES, PROJECT
 
 #: Importer → imported module, in both directions and on both sides.
 PLANTED_IMPORTS = {
-    "the swarm imports no crawler code": {
+    "only front ends import the applications": {
         "swarm.peer.gossip": "swarm.apps.crawler.links.scope",
         "rendezvous.chain.reconcile": "rendezvous.apps.crawler.ledger.operations",
     },
-    "the crawler imports no peer, worker, API server or payment code": {
+    "the crawler imports no peer or payment code": {
         "swarm.apps.crawler.links.scope": "swarm.peer.config",
         "rendezvous.apps.crawler.links": "rendezvous.ledger.money.reader",
     },
@@ -44,6 +46,16 @@ def test_imports_across_the_crawler_boundary_break_a_contract(tmp_path):
         assert f"{contract} BROKEN" in report
         for importer, imported in imports.items():
             assert f"{importer} -> {imported}" in report
+
+
+@pytest.mark.slow
+def test_no_modules_import_each_other_even_inside_functions():
+    graph = grimp.build_graph(*PACKAGES, exclude_type_checking_imports=True, cache_dir=None)
+    imports = {module: graph.find_modules_directly_imported_by(module) for module in graph.modules}
+
+    order = list(graphlib.TopologicalSorter(imports).static_order())  # its error names a cycle
+
+    assert order.index("rendezvous.ledger.ledger") < order.index("rendezvous.root")
 
 
 def test_the_harness_imports_neither_tests_nor_scripts():

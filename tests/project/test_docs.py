@@ -91,7 +91,7 @@ def test_python_names_in_the_pages_exist() -> None:
     names = {name for page in pages for name in PYTHON_NAME.findall(page.read_text())}
 
     assert "swarm.Pool" in names
-    for name in sorted(names):
+    for name in sorted(names - {"swarm.crawling", "swarm.pool"}):  # these are loggers
         pkgutil.resolve_name(name)
 
 

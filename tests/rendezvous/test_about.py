@@ -31,7 +31,7 @@ def test_items_of_a_list_stay_apart(tmp_path):
         (b" \r\n", "is empty"),
         (b"a" * (MAX_CHARACTERS + 1), "shorten it to 2,000 characters"),
         ("語".encode() * 100_000, "is too long"),
-        (b"{\\rtf1 Tea}", "is a rich-text document"),
+        (b"{\\rtf1 Tea}", "is not plain text"),
         (b"\xef\xbb\xbfcaf\xe9 au lait", "has damaged characters"),
     ],
     ids=["missing", "empty", "long", "huge", "rtf", "damaged"],

@@ -11,6 +11,7 @@ import pytest
 from harness.api import ROUTES
 from swarm import __version__
 from swarm.content import dropin_format
+from swarm.ipfs import file_archive
 from swarm.protocol.versions import PROTOCOL_RELEASE, is_later
 from tests.upgrade.releases import COMMITS
 
@@ -21,6 +22,7 @@ PACKAGES = ("swarm.wire", "swarm.protocol", "swarm.content", "swarm.executors", 
 
 
 def list_structs():
+    yield file_archive.Entry
     for package in PACKAGES:
         for found in pkgutil.walk_packages(importlib.import_module(package).__path__, f"{package}."):
             for value in vars(importlib.import_module(found.name)).values():

@@ -211,7 +211,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         status=view.status,
         message=message + _describe_preparations(server, view) + await _describe_faults(server, view),
         live_workers=len(live),
-        output="".join(app.get_recent_output(view) for app in server.apps) if view.status == Status.ACTIVE else "",
+        output=_get_recent_output(server, view),
         outage=outages[0].code if outages else None,
         holders=tuple(holders),
         workers=tuple(
@@ -224,6 +224,12 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
             for ref, refusal in refusals
         ),
     )
+
+
+def _get_recent_output(server: ApiServer, view: TaskView) -> str:
+    if view.status != Status.ACTIVE:
+        return ""
+    return "".join(app.get_recent_output(view) for app in server.apps)
 
 
 def _describe_holder(server: ApiServer, view: TaskView) -> str:

@@ -43,7 +43,7 @@ def test_a_failure_to_add_a_host_names_no_option_of_another_command():
 
 def test_an_interrupted_start_prints_nothing(tmp_path):
     (tmp_path / "swarm_imports.py").write_text("raise KeyboardInterrupt")
-    startup = Path(swarm.__file__).with_name("dropin") / "launcher/startup"
+    startup = Path(swarm.__file__).with_name("apps") / "programs/launcher/startup"
 
     done = run(sys.executable, "-c", "print(1)", PYTHONPATH=f"{tmp_path}:{startup}", SWARM_LAUNCH="{}")
 

@@ -65,9 +65,9 @@ def ignore(*_, **_options):
 def create_job_lane():
     """Return a lane all of whose tasks are late, and the list of those tasks."""
     stragglers = SimpleNamespace(select=lambda _run, tasks, _idle: dict.fromkeys(tasks, ()), record_result=ignore)
-    place = SimpleNamespace(size=2, round_trip_s=0.0, stream=None, recount=ignore, stragglers=stragglers, gaps=None)
-    place.is_full = place.lacks_python = False
-    place.are_isolated = False
+    census = SimpleNamespace(size=2, round_trip_s=0.0, recount=ignore, stragglers=stragglers)
+    census.is_full = census.lacks_python = census.are_isolated = False
+    place = SimpleNamespace(census=census, stream=None, gaps=None)
     recorder = SimpleNamespace(record_sent=ignore, record_delivered=ignore, runs=SimpleNamespace(history=None))
     recorder.record_discarded = ignore
     dispatcher = Dispatcher()

@@ -24,6 +24,7 @@ SAMPLES = {"require": ("title",), "reward": "1gwei", "budget": "1eth", "max_time
 @pytest.fixture(autouse=True)
 def directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SWARM_PROFILE", str(tmp_path / "profile.json"))  # the developer may be logged in
 
 
 def load(text, environment=(), **overrides):

@@ -20,13 +20,13 @@ print(os.times().children_user > 0)
 @pytest.mark.slow
 def test_bytecode_is_written_once_and_again_after_an_upgrade(tmp_path):
     package = shutil.copytree(locate_module("swarm"), tmp_path / "swarm", ignore=shutil.ignore_patterns("crawler"))
-    shutil.rmtree(package / "functions/__pycache__")
+    shutil.rmtree(package / "apps/functions/__pycache__")
 
     def cache():
         return subprocess.check_output([sys.executable, "-P", "-c", PROGRAM], env={"PYTHONPATH": tmp_path}, text=True)
 
     assert [cache(), cache()] == ["True\n", "False\n"]
-    compiled = {path.name.partition(".")[0] for path in package.glob("functions/__pycache__/*")}
+    compiled = {path.name.partition(".")[0] for path in package.glob("apps/functions/__pycache__/*")}
     assert compiled >= {"child", "observer", "supervised"}
-    (package / "functions/messages.py").touch()
+    (package / "apps/functions/messages.py").touch()
     assert cache() == "True\n"
