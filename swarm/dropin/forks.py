@@ -16,7 +16,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final, NamedTuple, NoReturn
 
-from swarm.process.platform import count_read_bytes, count_written_bytes, make_expendable, read_fields
+from swarm.process.platform import COUNTERS_BYTES, count_read_bytes, count_written_bytes, make_expendable, read_fields
 
 #: A fork sends this byte whenever it has used ``_HEARTBEAT_S`` of CPU time. No pickle starts with it.
 _HEARTBEAT: Final = bytes([signal.SIGPROF])
@@ -102,7 +102,7 @@ class Keeper(Fork):
         link, other_end = socket.socketpair()
         super().__init__(link)
         with other_end, contextlib.suppress(OSError, RuntimeError):  # its calls then fail
-            self._pid = os.fork()
+            self._pid = _fork()
             if not self._pid:
                 _serve(other_end, subject)
             _keeper_pids.add(self._pid)
@@ -140,6 +140,15 @@ def count_without_keepers() -> float:
 def count_read_without_keepers() -> float:
     with _reaped.lock:
         return float(count_read_bytes() - _reaped.read_bytes)
+
+
+def _fork() -> int:
+    """Fork, and discount what Python 3.12 and later read to count this process's threads."""
+    before_bytes = count_read_without_keepers()
+    pid = os.fork()
+    if pid and (read_bytes := count_read_without_keepers() - before_bytes) > 0:  # it is NaN if the system does not tell
+        _reaped.read_bytes += read_bytes + COUNTERS_BYTES
+    return pid
 
 
 def _read_counts(pid: int) -> tuple[int, int]:
