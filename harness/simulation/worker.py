@@ -23,7 +23,7 @@ from swarm.model import TaskId
 from swarm.protocol.poll import Done, Failed, Grant, GrantPush, PollRejected, PollRequest, PollResponse
 from swarm.wire import Announcement, Hello, decode, encode
 from swarm.worker.leasing.concurrency import Concurrency
-from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
+from swarm.worker.leasing.effects import Decision, Effect, Settled, Start, Stop
 from swarm.worker.leasing.state_machine import StateMachine
 
 __all__ = ["POISON_PATH", "Worker"]
@@ -366,7 +366,7 @@ class Worker:
                 entry = effect.entry
                 if isinstance(entry, (Done, Failed)):
                     self.journal.pop((entry.task, entry.fence), None)
-                if effect.verdict is Verdict.STALE and isinstance(entry, Done):
+                if effect.verdict is Decision.STALE and isinstance(entry, Done):
                     self.cached_results[entry.task] = entry
             else:
                 self.journal.pop((effect.entry.task, effect.entry.fence), None)

@@ -14,7 +14,7 @@ from rendezvous.chain.compose import Balances, chain_task, channels_of, compose,
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractError, TaskState
 from rendezvous.chain.view import ChainView
-from rendezvous.ledger.money.ops import Intent, IntentKind, ItemOutcome, Transaction, Verdict
+from rendezvous.ledger.money.ops import Intent, IntentKind, ItemOutcome, NextStep, Transaction
 from swarm.eth.vouchers import Channel
 from swarm.model import Address
 
@@ -56,7 +56,7 @@ async def diagnose(chain: PayerOnChain, intents: Sequence[Intent], view: ChainVi
     while remaining:
         error = await _dry_run(chain, remaining, balances, view, channels)
         if error is None:
-            return outcomes + [ItemOutcome(n=intent.n, verdict=Verdict.AGAIN) for intent in remaining]
+            return outcomes + [ItemOutcome(n=intent.n, verdict=NextStep.AGAIN) for intent in remaining]
         invalid = remaining if len(remaining) == 1 and not _is_funds_error(error) else _named_by(error, remaining)
         if not invalid:
             return outcomes + [_postpone(intent, error) for intent in remaining]
@@ -114,14 +114,14 @@ def _is_funds_error(error: ContractError | str) -> bool:
 
 def already_satisfied(intent: Intent) -> ItemOutcome:
     """Return the outcome for an intent that is already satisfied."""
-    return ItemOutcome(n=intent.n, verdict=Verdict.DONE)
+    return ItemOutcome(n=intent.n, verdict=NextStep.DONE)
 
 
 def _blame(intent: Intent, error: ContractError | str) -> ItemOutcome:
     retry_after_s = RETRY_S * RETRY_FACTOR**intent.tries
-    return ItemOutcome(n=intent.n, verdict=Verdict.NAMED, note=str(error), retry_after_s=retry_after_s)
+    return ItemOutcome(n=intent.n, verdict=NextStep.NAMED, note=str(error), retry_after_s=retry_after_s)
 
 
 def _postpone(intent: Intent, error: ContractError | str) -> ItemOutcome:
-    verdict = Verdict.AGAIN if _is_funds_error(error) else Verdict.DELAYED
+    verdict = NextStep.AGAIN if _is_funds_error(error) else NextStep.DELAYED
     return ItemOutcome(n=intent.n, verdict=verdict, note=str(error), retry_after_s=RETRY_S)

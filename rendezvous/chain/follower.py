@@ -18,7 +18,7 @@ from rendezvous.chain.signer import TransactionSigner
 from rendezvous.chain.view import ChainAlertCode, OutboxRules, Receipt
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.money import ops
-from rendezvous.ledger.money.ops import Transaction, TxState, Verdict
+from rendezvous.ledger.money.ops import NextStep, Transaction, TxState
 
 _UNMINED: Final = frozenset({TxState.SIGNED, TxState.SENT, TxState.FOREIGN})
 
@@ -156,7 +156,7 @@ class TransactionFollower:
             return False  # an event has our hash, so the receipt is only delayed
         outcomes = await diagnose(self._chain, transaction.intents, current.view)
         resolutions = tuple(
-            outcome if outcome.verdict is Verdict.DONE else ops.ItemOutcome(n=outcome.n, verdict=Verdict.AGAIN)
+            outcome if outcome.verdict is NextStep.DONE else ops.ItemOutcome(n=outcome.n, verdict=NextStep.AGAIN)
             for outcome in outcomes
         )
         return await self._journal.write(ops.Foreign(nonce=transaction.nonce, reason=reason, outcomes=resolutions))

@@ -19,7 +19,7 @@ from rendezvous.chain.sender_journal import SenderJournal
 from rendezvous.chain.view import ChainAlertCode, ChainView, OutboxRules
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.money import ops
-from rendezvous.ledger.money.ops import Intent, Transaction, TxState, Verdict
+from rendezvous.ledger.money.ops import Intent, NextStep, Transaction, TxState
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.eth.json_rpc import is_rate_limited, least_tip_wei
 from swarm.model import Wei
@@ -164,7 +164,7 @@ class TransactionSigner:
     async def _defer(self, current: Round, failure: FailedCall) -> bool:
         """Set aside the intents that make a call fail."""
         outcomes = await diagnose(self._chain, failure.intents, current.view)
-        deferred = tuple(outcome for outcome in outcomes if outcome.verdict is not Verdict.AGAIN)
+        deferred = tuple(outcome for outcome in outcomes if outcome.verdict is not NextStep.AGAIN)
         if deferred:
             return await self._journal.write(ops.Deferred(outcomes=deferred))
         current.add_condition(

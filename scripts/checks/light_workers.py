@@ -34,7 +34,7 @@ from swarm.wire import Hello, encode
 from swarm.worker.api.connection import Connection, open_connection
 from swarm.worker.leasing.concurrency import Concurrency
 from swarm.worker.leasing.control import UPLOAD_LEAD_S
-from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, Verdict
+from swarm.worker.leasing.effects import Decision, Effect, Settled, Start, Stop
 from swarm.worker.leasing.executions import Executions
 from swarm.worker.leasing.poll import expire_leases, handle_pushes, poll_loop
 from swarm.worker.leasing.state_machine import StateMachine
@@ -131,10 +131,10 @@ class LightWorker:
             elif isinstance(effect, Stop):
                 self._executions.stop(effect.fence, effect.why)
             elif isinstance(effect, Settled) and isinstance(effect.entry, Done):
-                if effect.verdict is Verdict.TAKEN:
+                if effect.verdict is Decision.TAKEN:
                     self.completed += 1
                     self._tally.accepted[self._tally.urls[effect.entry.task]] += 1
-                elif effect.verdict is Verdict.UNREADABLE:  # the upload was lost with its session
+                elif effect.verdict is Decision.UNREADABLE:  # the upload was lost with its session
                     self.machine.leases.release(effect.entry.fence, clock())
         self._wake.notify()
         self._leased.notify()

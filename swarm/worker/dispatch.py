@@ -15,7 +15,16 @@ import trio
 from swarm.model import RefusalCode, Status
 from swarm.protocol.poll import Done, Failed, Grant
 from swarm.worker.leasing.control import LeaseControl
-from swarm.worker.leasing.effects import Effect, Settled, Shelved, Start, Stop, StopReason, Verdict, VouchersReceived
+from swarm.worker.leasing.effects import (
+    Decision,
+    Effect,
+    Settled,
+    Shelved,
+    Start,
+    Stop,
+    StopReason,
+    VouchersReceived,
+)
 from swarm.worker.metrics import Counters
 from swarm.worker.outbox.intake import Intake
 from swarm.worker.outbox.journal import Journal
@@ -77,10 +86,10 @@ class Dispatch:
         if settled.iou is not None and isinstance(entry, Done):
             self._nursery.start_soon(self._payee.save_iou, entry, settled.iou)
         if self._payee.earnings is not None:
-            accepted = settled.verdict is Verdict.TAKEN and settled.status == Status.COMPLETED
-            if settled.verdict is not Verdict.UNREADABLE:  # an unreadable result is reported again
+            accepted = settled.verdict is Decision.TAKEN and settled.status == Status.COMPLETED
+            if settled.verdict is not Decision.UNREADABLE:  # an unreadable result is reported again
                 self._payee.earnings.settled(entry.task, accepted=accepted and isinstance(entry, Done))
-        if settled.verdict is Verdict.TAKEN:
+        if settled.verdict is Decision.TAKEN:
             if isinstance(entry, Done) and settled.status != Status.COMPLETED:
                 self._counters.tasks_done += 1  # the root decides later whose result is used
                 log.info("result_compared_first", **context, result=entry.cid)  # a spot check is pending
@@ -94,9 +103,9 @@ class Dispatch:
                 log.info("task_failed", **context, why=entry.reason, detail=entry.detail, now=settled.status)
             self._pending.settle(entry, taken=isinstance(entry, Done))
             self._uploads.record_response(entry)
-        elif settled.verdict is Verdict.UNREADABLE and isinstance(entry, Done):
+        elif settled.verdict is Decision.UNREADABLE and isinstance(entry, Done):
             self._nursery.start_soon(self._uploads.unreadable, entry)
-        elif isinstance(entry, Done) and (settled.verdict is Verdict.STALE or self._may_be_found_again(settled)):
+        elif isinstance(entry, Done) and (settled.verdict is Decision.STALE or self._may_be_found_again(settled)):
             log.info("result_kept", **context)
             self._nursery.start_soon(self._shelve_and_reclaim, entry)
         else:

@@ -12,7 +12,7 @@ import pytest
 from harness.network.internet import Host, new_internet
 from harness.scene import Scene
 from swarm.cli.doctor.connectivity import check_connectivity
-from swarm.cli.doctor.finding import Finding, Verdict
+from swarm.cli.doctor.finding import Finding, FindingLevel
 from swarm.client.peer_access import probe_peer
 from swarm.system.net.causes import Cause
 from swarm.system.net.diagnosis import diagnose
@@ -94,9 +94,9 @@ def test_doctor_accepts_a_forwarded_port_from_outside_and_only_warns_inside(scen
     root = scene.root("--public-url", public_url, "--p2p", "off", netns=machine, host=machine.ipv4, port=PORT)
     friend.add_counter("private", f"ip daddr {machine.ipv4}")
 
-    assert {finding.verdict for finding in check_from(friend, root.login_url).values()} == {Verdict.OK}
+    assert {finding.verdict for finding in check_from(friend, root.login_url).values()} == {FindingLevel.OK}
     assert friend.read_counter("private") == 0
 
     inside = check_from(machine, root.login_url.replace(router.wan.ipv4, machine.ipv4))["public door"]
-    assert inside.verdict is Verdict.WARNING
+    assert inside.verdict is FindingLevel.WARNING
     assert inside.next_step == f"test it from another network: swarm doctor --url '{root.login_url}'"

@@ -260,7 +260,7 @@ comparisons = Table(
     Column("is_first", Integer, nullable=False),
     Column("is_misread", Integer, nullable=False),
     Column("at", Double, nullable=False),
-    #: A ``policy.outvotes.Verdict``, or NULL if the comparison is open or proves nothing.
+    #: A ``policy.outvotes.Agreement``, or NULL if the comparison is open or proves nothing.
     Column("verdict", String),
     Column("decided_at", Double),
     Index("comparisons_of_worker", "worker", "fence"),

@@ -18,7 +18,7 @@ from rendezvous.ledger.money import gas, ops
 from rendezvous.ledger.money.allowances import return_charge
 from rendezvous.ledger.money.headroom import Headroom, release_funded
 from rendezvous.ledger.money.mark_paid import mark_task
-from rendezvous.ledger.money.ops import IntentKind, IntentState, SenderHeld, TxState, Verdict
+from rendezvous.ledger.money.ops import IntentKind, IntentState, NextStep, SenderHeld, TxState
 from rendezvous.ledger.rollback import CheckNonce, check_nonce
 from rendezvous.ledger.state.transaction import Transaction
 from swarm.model import TERMINAL, Actor, Address, Reason, Status, TaskId, Transition
@@ -408,7 +408,7 @@ class _EntryWriter:
     def _requeue_left_out(self, nonce: int, mined: ops.Plan) -> None:
         signed = {n for (n,) in self._tx.db.rows(_ITEMS, sender=self._sender, nonce=nonce)}
         for n in sorted(signed.difference(mined.items)):
-            self._apply_outcome(ops.ItemOutcome(n=n, verdict=Verdict.AGAIN))
+            self._apply_outcome(ops.ItemOutcome(n=n, verdict=NextStep.AGAIN))
 
     def _complete_intents(self, nonce: int) -> bool:
         """Mark all intents of a final transaction as done."""
@@ -461,19 +461,19 @@ class _EntryWriter:
             return
         kind, _state, key, task, generation, tries, payee = rows[0]
         state = IntentState.QUEUED
-        if outcome.verdict is Verdict.DONE:
+        if outcome.verdict is NextStep.DONE:
             state = IntentState.DONE
         elif kind == IntentKind.CREATE and self._run(VOID_REFUND, key=key):
             state = IntentState.VOID  # the task finished without a result and no longer needs funding
-        elif outcome.verdict is Verdict.NAMED and tries + 1 >= MAX_TRIES:
+        elif outcome.verdict is NextStep.NAMED and tries + 1 >= MAX_TRIES:
             state = IntentState.PARKED
         finished = state in (IntentState.DONE, IntentState.VOID)
         self._run(
             SET_INTENT_OUTCOME,
             n=outcome.n,
             state=state.value,
-            tries=int(outcome.verdict is Verdict.NAMED),
-            delays=int(outcome.verdict is Verdict.DELAYED),
+            tries=int(outcome.verdict is NextStep.NAMED),
+            delays=int(outcome.verdict is NextStep.DELAYED),
             not_before=self._tx.now + outcome.retry_after_s if outcome.retry_after_s and not finished else None,
             note=outcome.note,
             done_at=self._tx.now if finished else None,

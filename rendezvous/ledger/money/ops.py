@@ -387,7 +387,7 @@ class Reorged(Value, frozen=True, kw_only=True):
     nonce: int
 
 
-class Verdict(StrEnum):
+class NextStep(StrEnum):
     """The next step for an intent whose transaction had no effect or could not be signed."""
 
     #: Already satisfied.
@@ -404,7 +404,7 @@ class ItemOutcome(Value, frozen=True, kw_only=True):
     """The outcome for one intent."""
 
     n: int
-    verdict: Verdict
+    verdict: NextStep
     note: str | None = None
     retry_after_s: float = 0.0
 

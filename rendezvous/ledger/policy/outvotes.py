@@ -35,7 +35,7 @@ PAUSE_S: Final = 5.0
 MAX_MISREADS: Final = 10
 
 
-class Verdict(enum.StrEnum):
+class Agreement(enum.StrEnum):
     """The outcome of a compared fetch."""
 
     #: Another worker saw the same page.
@@ -71,24 +71,24 @@ class _Excess(NamedTuple):
 
 def forfeits_reward(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     """Return whether a worker is outvoted too often to be paid for its outvoted fetches."""
-    return _measure_excess(own, others, {Verdict.OUTVOTED, Verdict.OVERRULED}).chance < FORFEIT_CHANCE
+    return _measure_excess(own, others, {Agreement.OUTVOTED, Agreement.OVERRULED}).chance < FORFEIT_CHANCE
 
 
 def invents_pages(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     """Return whether a worker should be banned. Only trusted workers count against it, so others cannot frame it."""
-    excess = _measure_excess(own, others, {Verdict.OVERRULED})
+    excess = _measure_excess(own, others, {Agreement.OVERRULED})
     return excess.chance < BAN_CHANCE and excess.is_large
 
 
 def returns_wrong_results(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     """Return whether a worker should be kept from a function. One that is not deterministic outvotes all alike."""
-    excess = _measure_excess(own, others, {Verdict.OUTVOTED})
+    excess = _measure_excess(own, others, {Agreement.OUTVOTED})
     return excess.chance < BAN_CHANCE and excess.is_large
 
 
 def needs_pause(own: Sequence[Fetch], others: Sequence[Fetch]) -> bool:
     """Return whether a worker loses often enough for a ban, even if the evidence is not yet significant."""
-    return _measure_excess(own, others, {Verdict.OVERRULED}).is_large
+    return _measure_excess(own, others, {Agreement.OVERRULED}).is_large
 
 
 def has_broken_parser(*, fetches: int, misreads: int) -> bool:
@@ -106,7 +106,7 @@ def _measure_excess(own: Sequence[Fetch], others: Sequence[Fetch], counted: Cont
 
     own_sizes, other_sizes = Counter(map(group_of, own)), Counter(map(group_of, others))
     own_losses = Counter(group_of(fetch) for fetch in own if fetch.verdict in counted)
-    other_losses = Counter(group_of(fetch) for fetch in others if fetch.verdict != Verdict.AGREED)
+    other_losses = Counter(group_of(fetch) for fetch in others if fetch.verdict != Agreement.AGREED)
     chances = [1.0]  # of each number of own losses, if each group's losses were dealt out at random
     for group, size in own_sizes.items():
         chances = _convolve(chances, _hypergeometric(size, other_sizes[group], own_losses[group] + other_losses[group]))

@@ -6,7 +6,13 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.policy.outvotes import MAX_OTHER_FETCHES, MAX_OWN_FETCHES, Fetch, Verdict, has_broken_parser
+from rendezvous.ledger.policy.outvotes import (
+    MAX_OTHER_FETCHES,
+    MAX_OWN_FETCHES,
+    Agreement,
+    Fetch,
+    has_broken_parser,
+)
 from rendezvous.ledger.state.transaction import Transaction
 
 INSERT_FETCH: Final = Sql("""
@@ -38,8 +44,8 @@ def add_fetch(tx: Transaction, worker: int, row: TaskRow, *, is_first: bool, is_
     tx.db.run(INSERT_FETCH, fence=row.fence, job=row.job, host=row.host, worker=worker, at=tx.now, **flags)
 
 
-def set_verdict(tx: Transaction, worker: int, fence: int, verdict: Verdict) -> None:
-    values = {"verdict": verdict.value, "is_agreed": int(verdict is Verdict.AGREED), "limit": MAX_OWN_FETCHES}
+def set_verdict(tx: Transaction, worker: int, fence: int, verdict: Agreement) -> None:
+    values = {"verdict": verdict.value, "is_agreed": int(verdict is Agreement.AGREED), "limit": MAX_OWN_FETCHES}
     tx.db.run(SET_VERDICT, worker=worker, fence=fence, now=tx.now, **values)
 
 

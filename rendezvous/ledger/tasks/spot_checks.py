@@ -20,7 +20,7 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.ledger.models.rows import TaskRow, WorkerRow
 from rendezvous.ledger.policy.outvotes import (
     PAUSE_S,
-    Verdict,
+    Agreement,
     forfeits_reward,
     invents_pages,
     needs_pause,
@@ -77,10 +77,10 @@ def record_passed_check(tx: Transaction, worker: WorkerRow, row: TaskRow, item: 
     majority, passed = [worker], [worker]
     if len(held) == 1:  # a third fetch is not recorded, because it cannot be outvoted
         add_fetch(tx, worker.n, row, is_first=False)
-        set_verdict(tx, worker.n, row.fence, Verdict.AGREED)
+        set_verdict(tx, worker.n, row.fence, Agreement.AGREED)
     for fence, number, is_misread in held:
         if fence in item.agreed:
-            set_verdict(tx, number, fence, Verdict.AGREED)
+            set_verdict(tx, number, fence, Agreement.AGREED)
             majority.append(tx.worker_by_number(number))
             if not is_misread:
                 passed.append(majority[-1])
@@ -102,7 +102,7 @@ def discard_held_results(tx: Transaction, row: TaskRow) -> None:
 
 def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int, *, by_trusted: bool) -> None:
     """Check an outvoted worker more often. Depending on its record, also withhold the reward, and pause or ban it."""
-    set_verdict(tx, worker.n, fence, Verdict.OVERRULED if by_trusted else Verdict.OUTVOTED)
+    set_verdict(tx, worker.n, fence, Agreement.OVERRULED if by_trusted else Agreement.OUTVOTED)
     if _is_trusted(tx, worker):
         return
     _penalize_streak(tx, worker)
@@ -112,7 +112,7 @@ def _record_outvote(tx: Transaction, worker: WorkerRow, row: TaskRow, fence: int
     if not (by_trusted and needs_pause(own, others)):
         return
     if invents_pages(own, others):
-        overruled = sum(fetch.verdict == Verdict.OVERRULED for fetch in own)
+        overruled = sum(fetch.verdict == Agreement.OVERRULED for fetch in own)
         reason = f"a trusted worker saw a different page for {overruled} of its {len(own)} compared results"
         _ban(tx, worker, row, reason)
     else:
@@ -124,7 +124,7 @@ def _record_outvoted_call(tx: Transaction, worker: WorkerRow, row: TaskRow, fenc
 
     It is not banned from other work, because a function's results may depend on the platform.
     """
-    set_verdict(tx, worker.n, fence, Verdict.OUTVOTED)
+    set_verdict(tx, worker.n, fence, Agreement.OUTVOTED)
     if row.reward_wei != "0":
         tx.money.forfeit(row, fence)
     if _is_trusted(tx, worker):
@@ -132,7 +132,7 @@ def _record_outvoted_call(tx: Transaction, worker: WorkerRow, row: TaskRow, fenc
     _penalize_streak(tx, worker)
     own, others = ([run for run in runs if run.host == row.host] for runs in load_fetches(tx, worker.n))
     if returns_wrong_results(own, others):
-        outvoted = sum(run.verdict == Verdict.OUTVOTED for run in own)
+        outvoted = sum(run.verdict == Agreement.OUTVOTED for run in own)
         reason = f"other workers outvoted {outvoted} of its {len(own)} compared results"
         _quarantine(tx, worker, row.requirements.kind, reason)
 

@@ -12,7 +12,7 @@ from swarm.apps.programs.demand import DEMAND
 from swarm.apps.programs.hosts.client import HostReport
 from swarm.apps.programs.notices import NOTICES
 from swarm.apps.programs.routing import Router
-from swarm.apps.programs.verdict import Verdict
+from swarm.apps.programs.verdict import RunSummary
 
 #: Nobody misses a host's help with calls that take less time in total.
 _MIN_WORK_S: Final = 5.0
@@ -36,6 +36,6 @@ class PoolVerdict:
         pools = attrs.evolve(POOLS, by_worker=POOLS.by_worker.copy() - self._by_worker, obstacles={}, explained=set())
         if self._router.obstacle is not None:
             pools.add_obstacle(*self._router.obstacle)
-        verdict = Verdict(hosts=self._list_hosts(), pools=pools, demand=DEMAND, options=(), arguments=())
+        verdict = RunSummary(hosts=self._list_hosts(), pools=pools, demand=DEMAND, options=(), arguments=())
         if paragraphs := verdict.describe_idle():
             NOTICES.add("\n".join(paragraphs), key=f"verdict on pool {self._number}")

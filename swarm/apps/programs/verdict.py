@@ -39,7 +39,7 @@ _DELAYS: Final[dict[str, str]] = {
 
 
 @attrs.frozen(kw_only=True)
-class Verdict:
+class RunSummary:
     """The verdict on a run.
 
     Attributes:

@@ -13,7 +13,7 @@ from swarm.errors import SwarmError
 LOW_DISK_BYTES: Final = 1_000_000_000
 
 
-class Verdict(enum.StrEnum):
+class FindingLevel(enum.StrEnum):
     """The severity of a finding."""
 
     #: No action is needed.
@@ -36,21 +36,21 @@ class Finding:
     """
 
     check: str
-    verdict: Verdict
+    verdict: FindingLevel
     says: str
     next_step: str | None = None
 
 
 def ok(check: str, message: str) -> Finding:
-    return Finding(check, Verdict.OK, message)
+    return Finding(check, FindingLevel.OK, message)
 
 
 def warning(check: str, message: str, next_step: str) -> Finding:
-    return Finding(check, Verdict.WARNING, message, next_step)
+    return Finding(check, FindingLevel.WARNING, message, next_step)
 
 
 def wrong(check: str, message: str, next_step: str | None) -> Finding:
-    return Finding(check, Verdict.WRONG, message, next_step)
+    return Finding(check, FindingLevel.WRONG, message, next_step)
 
 
 def from_error(check: str, error: SwarmError, next_step: str | None = None) -> Finding:

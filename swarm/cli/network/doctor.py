@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from swarm.cli.base import EXIT_REFUSED, as_json, is_logged_in
-from swarm.cli.doctor.finding import Finding, Verdict, from_error, warning, wrong
+from swarm.cli.doctor.finding import Finding, FindingLevel, from_error, warning, wrong
 from swarm.cli.output import print_json_lines
 from swarm.client.address import normalize_root_url
 from swarm.client.profile import profile_path, read_profile
@@ -80,7 +80,7 @@ def doctor(url: str | None, data: Path | None, as_json: bool) -> int:
         verdicts.add(finding.verdict)
         if as_json:
             print_json_lines([finding])
-    return EXIT_REFUSED if Verdict.WRONG in verdicts else 0
+    return EXIT_REFUSED if FindingLevel.WRONG in verdicts else 0
 
 
 def _print_findings(initial: list[Finding], checks: Mapping[str, Check]) -> Iterator[Finding]:

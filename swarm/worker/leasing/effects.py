@@ -32,7 +32,7 @@ class StopReason(enum.StrEnum):
     RELEASED = "released"
 
 
-class Verdict(enum.StrEnum):
+class Decision(enum.StrEnum):
     """The root's decision on a report."""
 
     TAKEN = "taken"
@@ -65,7 +65,7 @@ class Settled:
     """The root's response to a report."""
 
     entry: Entry
-    verdict: Verdict
+    verdict: Decision
     status: str | None = None
     error: ErrorBody | None = None
     iou: str | None = None

@@ -16,7 +16,7 @@ import attrs
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Held, Released, Renewed
 from swarm.wire import MAX_SLOTS
-from swarm.worker.leasing.effects import Effect, Entry, Settled, Shelved, Stop, StopReason, Verdict
+from swarm.worker.leasing.effects import Decision, Effect, Entry, Settled, Shelved, Stop, StopReason
 from swarm.worker.leasing.reports import ReportQueue, is_push_back
 
 #: The most leases that one poll can list. Uploads occupy no slot, so the number of slots does not bound the leases.
@@ -329,7 +329,7 @@ class LeaseTable:
     def apply_verdicts(self, verdicts: Iterable[Settled]) -> Iterator[Effect]:
         """End the leases of settled reports. An unreadable result keeps its lease for another upload."""
         for settled in verdicts:
-            if settled.verdict is not Verdict.UNREADABLE:
+            if settled.verdict is not Decision.UNREADABLE:
                 self._remove(settled.entry.fence)
             elif (lease := self.by_fence.get(settled.entry.fence)) is not None:
                 self._set_stage(lease, Stage.STORING)

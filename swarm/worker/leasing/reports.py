@@ -13,7 +13,7 @@ from swarm.model import Reason, RefusalCode, TaskId
 from swarm.protocol.poll import Done, Failed, Outcome
 from swarm.system.net.backoff import backoff_delay
 from swarm.wire import MAX_POLL_BYTES, MAX_SLOTS, ErrorBody, encode
-from swarm.worker.leasing.effects import Entry, Settled, Verdict
+from swarm.worker.leasing.effects import Decision, Entry, Settled
 
 #: Temporary errors. The report is retried with backoff.
 TRANSIENT: Final = frozenset(
@@ -124,18 +124,18 @@ class ReportQueue:
             error = outcome.error if outcome is not None else None
             iou = outcome.iou if outcome is not None else None
             if outcome is not None and error is None:
-                yield self._settle(entry, Verdict.TAKEN, status=outcome.status, iou=iou)
+                yield self._settle(entry, Decision.TAKEN, status=outcome.status, iou=iou)
             elif error is None or error.code in TRANSIENT:
                 self._postpone(report, error, now)
             elif error.code == RefusalCode.RESULT_UNREADABLE and isinstance(entry, Done):
-                yield self._settle(entry, Verdict.UNREADABLE, error=error)
+                yield self._settle(entry, Decision.UNREADABLE, error=error)
             elif error.code == RefusalCode.SIGNATURE_INVALID and isinstance(entry, Done) and entry.proof:
                 # The payout address may have changed. Without the proof, the result counts but gets no receipt.
                 report.entry = msgspec.structs.replace(entry, proof=None)
                 report.not_before = now
             else:
                 stale = error.code in STALE and isinstance(entry, Done)
-                yield self._settle(entry, Verdict.STALE if stale else Verdict.REFUSED, error=error, iou=iou)
+                yield self._settle(entry, Decision.STALE if stale else Decision.REFUSED, error=error, iou=iou)
 
     def _postpone(self, report: Report, error: ErrorBody | None, now: float) -> None:
         key = (report.entry.task, report.entry.fence)
@@ -153,13 +153,13 @@ class ReportQueue:
         """Resend the reports of a malformed poll one at a time, and drop a report that fails on its own."""
         for report in batch:
             if report.alone:
-                yield self._settle(report.entry, Verdict.REFUSED, error=error)
+                yield self._settle(report.entry, Decision.REFUSED, error=error)
             report.alone = True
 
     def _settle(
         self,
         entry: Entry,
-        verdict: Verdict,
+        verdict: Decision,
         *,
         status: str | None = None,
         error: ErrorBody | None = None,

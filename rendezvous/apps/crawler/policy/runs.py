@@ -72,14 +72,14 @@ class Run:
 
 
 @attrs.frozen
-class Verdict:
+class RunFault:
     """The reason that a run is bad, and the URLs that show it."""
 
     message: str
     urls: Sequence[str]
 
 
-def check_access(run: Run, baseline: Run) -> Verdict | None:
+def check_access(run: Run, baseline: Run) -> RunFault | None:
     """Reject a run that the site locked out, from the start or part of the way through."""
     if run.has_credentials and not baseline.has_credentials:  # it cannot show which pages a login should open
         baseline = Run()
@@ -99,10 +99,10 @@ def check_access(run: Run, baseline: Run) -> Verdict | None:
     urls = [page.url for page in run.pages if page.obstacle == obstacle]
     cause = "the login may have expired" if run.has_credentials else "the site may need a login or a cookie (--cookie)"
     message = f"for {len(urls)} of {_count_pages(len(run.pages), run)}, the site {obstacle}"
-    return Verdict(message if obstacle == LOGIN_REJECTED else f"{message}; {cause}", urls)
+    return RunFault(message if obstacle == LOGIN_REJECTED else f"{message}; {cause}", urls)
 
 
-def check_rows(run: Run, baseline: Run) -> Verdict | None:
+def check_rows(run: Run, baseline: Run) -> RunFault | None:
     """Reject a run that lost most of the baseline's rows although the site did not remove their pages."""
     expected = [page for page in _select_by_baseline(run, baseline, _has_rows) if not page.is_removed]
     lost = [page.url for page in expected if not page.rows and (page.obstacle or not page.is_duplicate)]
@@ -111,11 +111,11 @@ def check_rows(run: Run, baseline: Run) -> Verdict | None:
     else:
         is_bad = len(lost) > (FEW_PAGES if run.rules is None else 0)
     if is_bad:
-        return Verdict(f"no rows from {len(lost)} of {_count_pages(len(expected), run)} that had rows before", lost)
+        return RunFault(f"no rows from {len(lost)} of {_count_pages(len(expected), run)} that had rows before", lost)
     if _has_shrunk(run, baseline, COLLAPSED_SHARE):
         reached = {page.url for page in run.pages if page.rows}
         missed = [page.url for page in baseline.pages if page.rows and page.url not in reached]
-        return Verdict(f"pages with rows fell from {_estimate_yield(baseline)} to {_estimate_yield(run)}", missed)
+        return RunFault(f"pages with rows fell from {_estimate_yield(baseline)} to {_estimate_yield(run)}", missed)
     return None
 
 

@@ -22,7 +22,7 @@ from rendezvous.apps.crawler.ledger.repairs import RepairReader
 from rendezvous.apps.crawler.ledger.reviews import SaveReview
 from rendezvous.apps.crawler.ledger.run_reader import FinishedJob, RunReader
 from rendezvous.apps.crawler.policy.field_counts import FieldCounts
-from rendezvous.apps.crawler.policy.runs import Run, Verdict, check_access, check_rows
+from rendezvous.apps.crawler.policy.runs import Run, RunFault, check_access, check_rows
 from rendezvous.apps.crawler.quality.baselines import Baselines
 from rendezvous.apps.crawler.quality.field_warnings import build_warnings
 from rendezvous.apps.crawler.quality.run_sample import load_run
@@ -163,14 +163,14 @@ class RunReviewer:
             job = previous
         return others[0] if others else (None, Run())
 
-    async def _check_pagination(self, job: FinishedJob) -> Verdict | None:
+    async def _check_pagination(self, job: FinishedJob) -> RunFault | None:
         """Reject a run whose pagination stopped at a failed page."""
         if not (job.failed and job.rules is not None and job.rules.has_steps):
             return None
         if (page := await self._ledger.read(lambda reader: RunReader(reader).find_failed_page(job.n))) is None:
             return None
         cause = f"{page.reason}: {page.detail}" if page.detail else page.reason
-        return Verdict(f"the pagination is incomplete, because a page failed ({cause})", [page.url])
+        return RunFault(f"the pagination is incomplete, because a page failed ({cause})", [page.url])
 
     async def _find_vanished_fields(self, fields: FieldRun) -> list[StoredWarning]:
         """Warn of fields that disappeared in a run too small for the field guard's statistics."""
@@ -191,11 +191,11 @@ def _repeats_urls(run: Run, baseline: Run) -> bool:
     return sum(page.url in urls for page in baseline.pages) > len(urls) / 2
 
 
-def _check_fields(names: Iterable[str], warnings: Mapping[str, FieldWarning]) -> Verdict | None:
+def _check_fields(names: Iterable[str], warnings: Mapping[str, FieldWarning]) -> RunFault | None:
     """Reject a run in which every field went missing, even if only part of the way through."""
     urls: list[str] = []
     for name in names:
         if name not in warnings or not warnings[name].is_missing:
             return None
         urls += warnings[name].pages
-    return Verdict("every selector stopped matching", list(dict.fromkeys(urls))) if urls else None
+    return RunFault("every selector stopped matching", list(dict.fromkeys(urls))) if urls else None

@@ -34,7 +34,7 @@ from swarm.apps.programs.notices import NOTICES
 from swarm.apps.programs.options import DEFAULTS
 from swarm.apps.programs.placement import LAUNCH, needs_standard_pool
 from swarm.apps.programs.process_pool import Pool
-from swarm.apps.programs.verdict import Verdict
+from swarm.apps.programs.verdict import RunSummary
 from swarm.errors import ConfigurationError
 from swarm.system.text.paths import show_path
 from swarm.system.text.terminal import escape_text, wrap_notice
@@ -124,7 +124,7 @@ def _finish(launch: Mapping[str, Any], *, has_file: bool) -> None:
             os.write(_STDERR, f"{wrap_notice(escape_text(summary))}\n".encode(errors="replace"))
 
 
-def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> Verdict | None:
+def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> RunSummary | None:
     if not HUBS:
         return None
     hosts = []
@@ -132,7 +132,7 @@ def _build_verdict(launch: Mapping[str, Any], elapsed_s: float) -> Verdict | Non
         reports = hub.list_hosts(STARTING_WAIT_S if elapsed_s > _HUB_START_S else _BRIEF_WAIT_S)
         hosts += reports or [_recall_host(place.text) for place in places]
     arguments = [launch["renamed"].get(word, word) for word in sys.orig_argv[launch["first_argument"] :]]
-    return Verdict(hosts=hosts, pools=POOLS, demand=DEMAND, options=launch["words"], arguments=arguments)
+    return RunSummary(hosts=hosts, pools=POOLS, demand=DEMAND, options=launch["words"], arguments=arguments)
 
 
 def _recall_host(place: str) -> HostReport:

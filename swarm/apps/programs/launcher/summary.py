@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
 from swarm.apps.programs.counts import Pools, Work
-from swarm.apps.programs.verdict import Verdict
+from swarm.apps.programs.verdict import RunSummary
 from swarm.system.text.counts import list_names, number_of
 from swarm.system.text.durations import format_run_time
 
@@ -52,7 +52,7 @@ def describe_run(
     elapsed_s: float,
     *,
     is_resumed: bool = False,
-    verdict: Verdict | None = None,
+    verdict: RunSummary | None = None,
 ) -> str | None:
     """Return the summary, if any call has run. ``jobs`` lacks those of ``swarm.Pool`` and of the program's forks."""
     sent = _add_up(jobs.values())
@@ -86,7 +86,7 @@ def _name_machines(totals: JobTotals) -> str:
     return "this machine" if totals.is_local else number_of(totals.machines, "machine")
 
 
-def _list_causes(pools: Pools, verdict: Verdict | None) -> list[str]:
+def _list_causes(pools: Pools, verdict: RunSummary | None) -> list[str]:
     causes = [f"{subject} stayed here, because {cause}." for subject, cause in pools.staying.items()][:_MAX_CAUSES]
     if verdict is None:
         return causes

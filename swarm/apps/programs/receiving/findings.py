@@ -60,7 +60,7 @@ _CERTAIN_GAPS: Final[dict[str, Obstacle]] = {
 _TEMPORARY_PATH: Final = f"/tmp/{TEMPORARY_NAME}/".encode()  # noqa: S108 -- it is only compared
 
 
-class Verdict(NamedTuple):
+class TaskFindings(NamedTuple):
     """What a task's report shows.
 
     Attributes:
@@ -99,9 +99,9 @@ class Findings:
             TTLCache(_MAX_REMEMBERED, _REMEMBERED_S)
         )
 
-    def judge(self, result: Result, bundle: Bundle, used: ContentRef, *, is_sharing: bool) -> Verdict:
+    def judge(self, result: Result, bundle: Bundle, used: ContentRef, *, is_sharing: bool) -> TaskFindings:
         """Return a task's gaps. ``is_sharing`` says that this machine runs the function too."""
-        verdict = Verdict({}, set())
+        verdict = TaskFindings({}, set())
         if (report := read_environment(result)) is None:
             return verdict
         first_calls = dict(enumerate(report.supervision.first_calls)) if report.supervision else {}

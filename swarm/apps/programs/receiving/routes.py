@@ -23,7 +23,7 @@ from swarm.apps.programs.notices import NOTICES
 from swarm.apps.programs.pickles.parts import holds_state
 from swarm.apps.programs.reasons import NeedsThisMachine, Obstacle
 from swarm.apps.programs.receiving.caches import find_cache
-from swarm.apps.programs.receiving.findings import FINDINGS, Verdict
+from swarm.apps.programs.receiving.findings import FINDINGS, TaskFindings
 from swarm.apps.programs.receiving.gaps import Gaps, is_import_error, name_packages
 from swarm.apps.programs.receiving.output import OutputRelay
 from swarm.apps.programs.receiving.returned_files import Author, receive_changes
@@ -63,9 +63,9 @@ class PickledRoute(Route):
     def find_gap(self, _result: Result, /) -> Obstacle | None:
         """Return what else a task has lacked, if that voids all of its calls."""
 
-    def judge(self, _result: Result, /) -> Verdict:
+    def judge(self, _result: Result, /) -> TaskFindings:
         """Return the gaps of a task that has not been discarded, and say once if its worker cannot see all."""
-        return Verdict({}, set())
+        return TaskFindings({}, set())
 
     def deliver(self, result: Result, future: CallFuture[Any], _stream: Callable[[Cid], Iterator[bytes]]) -> None:
         """Finish a task's future with the result itself, from which ``Outcomes`` reads those of its calls."""
@@ -114,9 +114,9 @@ class SentPickledRoute(PickledRoute, SentRoute):
             return None
         return self.gaps.judge_task(self.name, result, self.bundle, self.code.bundle)
 
-    def judge(self, result: Result) -> Verdict:
+    def judge(self, result: Result) -> TaskFindings:
         if self.bundle is None or self.code is None:
-            return Verdict({}, set())
+            return TaskFindings({}, set())
         report = read_environment(result)
         if result.status is Status.COMPLETED and (report is None or report.supervision is None):
             NOTICES.add(_UNSUPERVISED_NOTICE)

@@ -40,7 +40,7 @@ from rendezvous.ledger.money.ops import ChannelSeen, SeeChannels
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.cli.doctor.account import check_account
-from swarm.cli.doctor.finding import Verdict
+from swarm.cli.doctor.finding import FindingLevel
 from swarm.errors import ConfigurationError, LedgerUnavailable
 from swarm.model import Settle, Status
 from swarm.wire import EthereumSettings
@@ -267,7 +267,7 @@ async def test_asynchronous_standby_raises_an_alert_until_it_is_synchronous(
             await asyncio.to_thread(until, lambda: api.server.alerts.is_active("ledger_replication"), "the alert")
             findings = await asyncio.to_thread(list, check_account(api.url, str(api.operator.key)))
             (finding,) = (finding for finding in findings if finding.check == "alert")
-            assert finding.verdict == Verdict.WARNING
+            assert finding.verdict == FindingLevel.WARNING
             assert "no standby is synchronous" in finding.says
 
             server.execute("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (db1, db2)'")

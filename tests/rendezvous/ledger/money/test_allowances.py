@@ -13,7 +13,7 @@ from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.models.admin_ops import AllowanceView, PutKey, SetAllowance
 from rendezvous.ledger.models.ops import Submit, SubmitResult
-from rendezvous.ledger.money.ops import ClaimSender, Deferred, ItemOutcome, RetryParked, Sender, Verdict, WriteJournal
+from rendezvous.ledger.money.ops import ClaimSender, Deferred, ItemOutcome, NextStep, RetryParked, Sender, WriteJournal
 from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Refusal, RefusalCode, Role, Settle, Status
@@ -242,7 +242,7 @@ def park_funding(world: World) -> Sender:
         )
     )  # fmt: skip
     (number,) = [intent.n for intent in MoneyReader(world.reader).intents(PAYER) if intent.kind == "create"]
-    failure = Deferred(outcomes=(ItemOutcome(n=number, verdict=Verdict.NAMED, note="no"),))
+    failure = Deferred(outcomes=(ItemOutcome(n=number, verdict=NextStep.NAMED, note="no"),))
     for _ in range(3):
         world.apply(WriteJournal(address=PAYER, epoch=sender.epoch, entries=(failure,)))
     return sender

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from rendezvous.ledger.policy.outvotes import Fetch, Verdict, forfeits_reward, invents_pages, needs_pause
+from rendezvous.ledger.policy.outvotes import Agreement, Fetch, forfeits_reward, invents_pages, needs_pause
 
 
 def record(losses: int, of: int, *, verdict: str = "overruled", **where: int) -> list[Fetch]:
     where = {"job": 1, "host": 1, "is_first": True} | where
-    return [Fetch(**where, verdict=verdict if index < losses else Verdict.AGREED) for index in range(of)]
+    return [Fetch(**where, verdict=verdict if index < losses else Agreement.AGREED) for index in range(of)]
 
 
 def scatter(fetches: list[Fetch], first_host: int) -> list[Fetch]:

@@ -6,7 +6,7 @@ import pytest
 
 from swarm.apps.programs import reasons
 from swarm.apps.programs.placement import Placement
-from swarm.apps.programs.receiving.findings import Verdict
+from swarm.apps.programs.receiving.findings import TaskFindings
 from swarm.apps.programs.receiving.gaps import Gaps
 from swarm.apps.programs.routing import MAX_STRIKES, Router
 from swarm.client.results import Result
@@ -99,4 +99,6 @@ def test_a_function_that_keeps_having_a_gap_is_no_longer_paid_for():
 def test_a_doubt_fails_no_call_and_hides_no_gap():
     assert Router(Placement.WORKERS_ONLY).reject("f()", reasons.PARTIAL_REPORT) is None
     for first in (EARLIER_CALL, 0):
-        assert Verdict({first: reasons.NETWORK, 1: reasons.TEMPORARY_LEFTOVER}, set()).find_gap(1) is reasons.NETWORK
+        assert (
+            TaskFindings({first: reasons.NETWORK, 1: reasons.TEMPORARY_LEFTOVER}, set()).find_gap(1) is reasons.NETWORK
+        )

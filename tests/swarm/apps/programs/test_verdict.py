@@ -13,7 +13,7 @@ from swarm.apps.programs.hosts.client import NO_SANDBOX, HostReport, Hub, State
 from swarm.apps.programs.placement import Placement
 from swarm.apps.programs.pool_verdict import PoolVerdict
 from swarm.apps.programs.routing import Router
-from swarm.apps.programs.verdict import Verdict
+from swarm.apps.programs.verdict import RunSummary
 from swarm.content.environment import Kind
 
 LAB1 = HostReport("lab1", State.JOINED, cores=8, workers=["a"])
@@ -27,7 +27,7 @@ def judge(hosts=(LAB1,), obstacles=(), options="--on lab1", calls=None, demand=N
     for obstacle in obstacles:
         pools.add_obstacle("f()", obstacle)
     arguments = ["main.py", "a b"]
-    return Verdict(hosts=hosts, pools=pools, demand=demand or Demand(), options=options.split(), arguments=arguments)
+    return RunSummary(hosts=hosts, pools=pools, demand=demand or Demand(), options=options.split(), arguments=arguments)
 
 
 def test_the_workers_of_a_place_count_together():

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarm.cli.doctor.eligibility import _check_work
-from swarm.cli.doctor.finding import Verdict
+from swarm.cli.doctor.finding import FindingLevel
 
 
 @pytest.mark.parametrize(
@@ -18,4 +18,4 @@ def test_waiting_only_for_a_rate_limit_is_not_a_warning(codes, is_ok):
         may_have=0,
         refusals=[SimpleNamespace(code=code, message=code) for code in codes],
     )
-    assert (_check_work(diagnostics).verdict is Verdict.OK) is is_ok
+    assert (_check_work(diagnostics).verdict is FindingLevel.OK) is is_ok

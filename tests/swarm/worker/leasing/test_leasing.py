@@ -24,7 +24,7 @@ from swarm.protocol.poll import (
 )
 from swarm.wire import MAX_SLOTS, Announcement, ErrorBody, Hello, Offer, TaskBody, decode, encode
 from swarm.wire.workers import Stall
-from swarm.worker.leasing.effects import Effect, Settled, Start, Stop, StopReason, Verdict
+from swarm.worker.leasing.effects import Decision, Effect, Settled, Start, Stop, StopReason
 from swarm.worker.leasing.handshake import BOOT_CHANGE_INTERVAL_S
 from swarm.worker.leasing.lease_table import START_WITHIN_S, Stage
 from swarm.worker.leasing.state_machine import StateMachine
@@ -375,7 +375,7 @@ def test_malformed_report_does_not_block_others(alice: Harness) -> None:
         else:
             alice.respond(request, outcomes=tuple(accepted(entry.fence) for entry in request.failed))
 
-    assert dropped == [Settled(entry=failed(2), verdict=Verdict.REFUSED, error=bad)]
+    assert dropped == [Settled(entry=failed(2), verdict=Decision.REFUSED, error=bad)]
     assert alice.machine.settled
 
 
@@ -618,7 +618,7 @@ def test_lease_with_in_flight_report_does_not_expire(alice: Harness) -> None:
     assert alice.machine.overdue(alice.now) == []
     assert alice.machine.leases.overdue_in_s(alice.now) == float("inf")
     assert alice.respond(request, outcomes=(accepted(1),)) == [
-        Settled(entry=done(1), verdict=Verdict.TAKEN, status="completed")
+        Settled(entry=done(1), verdict=Decision.TAKEN, status="completed")
     ]
 
 
@@ -683,7 +683,7 @@ def test_result_rejected_for_ended_lease_is_stale(alice: Harness, code: str) -> 
 
     (settled,) = effects
     assert isinstance(settled, Settled)
-    assert settled.verdict is Verdict.STALE
+    assert settled.verdict is Decision.STALE
     assert alice.machine.settled
 
 
@@ -692,7 +692,7 @@ def test_differing_result_is_permanently_rejected(alice: Harness) -> None:
     alice.machine.report(done(1), alice.now)
     _, (settled,) = alice.exchange(outcomes=(rejected(1, "result_differs"),))
     assert isinstance(settled, Settled)
-    assert settled.verdict is Verdict.REFUSED
+    assert settled.verdict is Decision.REFUSED
 
 
 def test_transient_error_is_retried_with_backoff(alice: Harness) -> None:
@@ -725,7 +725,7 @@ def test_unreadable_result_keeps_lease_for_another_upload(alice: Harness) -> Non
     _, (settled,) = alice.exchange(outcomes=(rejected(1, "result_unreadable"),))
 
     assert isinstance(settled, Settled)
-    assert settled.verdict is Verdict.UNREADABLE
+    assert settled.verdict is Decision.UNREADABLE
     assert next(iter(alice.machine.leases)).stage is Stage.STORING
     assert alice.machine.report(done(1), alice.now)
 
@@ -736,7 +736,7 @@ def test_recovered_outcomes_are_reported_first_with_old_fence(alice: Harness) ->
     request, effects = alice.exchange(outcomes=(Outcome(task=task_id(7), fence=42, status="completed"),))
 
     assert (request.n, request.done) == (1, (done(7, fence=42),))
-    assert effects == [Settled(entry=done(7, fence=42), verdict=Verdict.TAKEN, status="completed")]
+    assert effects == [Settled(entry=done(7, fence=42), verdict=Decision.TAKEN, status="completed")]
 
 
 def test_recovered_result_keeps_lease_during_upload(alice: Harness) -> None:
