@@ -1,16 +1,7 @@
 """The rules that differ between pages, function calls and other tasks.
 
-The steps that need the store or the crawler are in ``rendezvous.api.families``. Limits on hosts belong to the
+An application supplies the steps that need the store; see ``rendezvous.api.families``. Limits on hosts belong to the
 scheduler, which applies them to every task that has a host.
-
-Other code does not ask whether a task is a call or has URLs, with these exceptions:
-
-- The scheduler, host queues, worker filters and triage, because rate limits, bans and outages belong to a host.
-- The ledger's ``core`` and ``sweep``, which call the frontier inside their transaction, but only if a crawl needs it.
-- The worker's leasing, which must count the calls that it holds exactly as the root does.
-- Alerts, because a task without a host cannot blame a site or a worker's network.
-- Reports, ``swarm show``, ``swarm.client.results`` and the worker's status, which present pages and calls differently.
-- The queue API, which is frozen, and validates its own messages.
 """
 
 from __future__ import annotations
