@@ -11,7 +11,7 @@ from typing import Final
 
 from aiohttp import web
 
-from rendezvous.api import invites, pages, uploads
+from rendezvous.api import invites, pages, settings, uploads
 from rendezvous.api.http.request import OWNERS, WORKERS, Call, Query, Route
 from rendezvous.api.http.uploads import MAX_UPLOAD_BYTES
 from rendezvous.api.installer import routes as installer
@@ -88,8 +88,8 @@ def list_routes(applications: Sequence[RootApplication]) -> tuple[Route, ...]:
 
 _CORE_ROUTES: Final[tuple[Route, ...]] = (
     # Public
-    Route("GET", "/settings", pages.settings, enveloped=True),
-    Route("POST", "/v1/successor", pages.successor),
+    Route("GET", "/settings", settings.settings, enveloped=True),
+    Route("POST", "/v1/successor", settings.successor),
     Route("POST", "/v1/enrolments", enrol.enrol, status=201, has_hello=True),
     Route("POST", "/v1/link-checks", invites.check_link),
     Route("GET", "/healthz", status.healthz, limited=False),

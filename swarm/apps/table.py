@@ -16,8 +16,9 @@ def list_worker_applications(
     """Return the applications for one worker. ``parser_process`` is a parser that the caller has already started."""
     from swarm.apps.functions.worker.application import Functions
 
-    if not settings.crawl:  # as on a host, which does not get the crawler's files
-        return [Functions()]
-    from swarm.apps.crawler.worker.application import Crawler
+    applications: list[WorkerApplication] = [Functions()]
+    if settings.crawl:  # a host does not get the crawler's files
+        from swarm.apps.crawler.worker.application import Crawler
 
-    return [Crawler(parser_process), Functions()]
+        applications.insert(0, Crawler(parser_process))
+    return applications

@@ -54,9 +54,9 @@ from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.marks import MARK_FILE, MarkKeeper
 from swarm.worker.metrics import Counters, serve_metrics
 from swarm.worker.notices import log_idle, print_joined
-from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.intake import Intake
 from swarm.worker.outbox.ipfs_address import Destination
+from swarm.worker.outbox.ipfs_upload import BlockSender
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.pending import PendingOutcomes, referenced_cids
 from swarm.worker.outbox.recovery import Recovery

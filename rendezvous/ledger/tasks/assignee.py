@@ -1,7 +1,8 @@
 """The assignee check: only the worker that holds a task's lease may complete, fail or release it.
 
-Every report goes through ``check_lease``. The worker and the fence must match the latest grant, and the lease must not
-have expired on the ledger's clock. The expired lease of a call may be resumed first (see ``renewals``).
+Every claim goes through ``check_claim``, and every report through ``check_lease``. A report's worker and fence must
+match the latest grant, and the lease must not have expired on the ledger's clock. The expired lease of a call may be
+resumed first (see ``renewals``).
 
 Reports are idempotent. A worker that resends a report after a lost response gets the status that the original produced.
 """
@@ -44,6 +45,17 @@ def is_resumable(row: TaskRow, *, now: float) -> bool:
     if row.status not in (Status.ACTIVE, Status.PENDING) or row.lease_until is None or is_live(row, now=now):
         return False
     return row.requirements.rules.survives_outages and row.expires_at > now
+
+
+def check_claim(row: TaskRow, *, is_taken: bool) -> Refusal | None:
+    """Reject a claim unless the task is free. ``is_taken`` means that this transaction has already granted it."""
+    details = {"status": row.status.value}
+    if is_taken or row.status in (Status.ACTIVE, Status.COMPLETED):
+        message = "invalid assignee: another worker has this task"
+        return Refusal(RefusalCode.INVALID_ASSIGNEE, message, details={"reason": "not_assignee", **details})
+    if row.status is not Status.PENDING:
+        return Refusal(RefusalCode.WRONG_STATUS, f"cannot claim a task that is {row.status.value}", details=details)
+    return None
 
 
 def check_lease(row: TaskRow, worker: int, fence: int, *, now: float) -> Refusal | None:

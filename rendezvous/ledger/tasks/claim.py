@@ -23,7 +23,7 @@ from rendezvous.ledger.policy.pauses import check_paused
 from rendezvous.ledger.policy.rate_limit import effective_rate
 from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.assignee import is_live, not_found
+from rendezvous.ledger.tasks.assignee import check_claim, is_live, not_found
 from rendezvous.ledger.tasks.blame import list_own_exclusions
 from rendezvous.ledger.tasks.failures import expire, fail_if_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
@@ -32,7 +32,7 @@ from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.ledger.tasks.worker_shares import is_divided
 from swarm.content.calls import CODE_KIND, LOCAL_KIND, is_call
-from swarm.model import Actor, Refusal, RefusalCode, Status, TaskId, Transition, Via
+from swarm.model import Actor, Refusal, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
 from swarm.wire.workers import Stall
@@ -163,19 +163,7 @@ def _claim_offers(
 def _check_offer(ready: ReadyTasks, poll: PollState, row: TaskRow | None, task: TaskId) -> Refusal | None:
     if row is None:
         return not_found(task)
-    if row.status in (Status.ACTIVE, Status.COMPLETED) or row.seq in ready.taken:
-        return Refusal(
-            RefusalCode.INVALID_ASSIGNEE,
-            "invalid assignee: another worker has this task",
-            details={"reason": "not_assignee", "status": row.status.value},
-        )
-    if row.status is not Status.PENDING:
-        return Refusal(
-            RefusalCode.WRONG_STATUS,
-            f"cannot claim a task that is {row.status.value}",
-            details={"status": row.status.value},
-        )
-    return ready.refusal(poll, row)
+    return check_claim(row, is_taken=row.seq in ready.taken) or ready.refusal(poll, row)
 
 
 def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:

@@ -365,7 +365,8 @@ class Member:
         term = self._latest_term(settings, key_id)
         check_term(url, settings, term)
         if trusted is None:
-            log.warning(
+            report = log.info if is_this_machine(urlsplit(url).hostname or "") else log.warning
+            report(
                 "root_trusted_on_first_use",
                 key_id=key_id,
                 url=url,

@@ -1,4 +1,4 @@
 """Durable storage and upload of results.
 
-A result passes through ``intake``, ``upload`` and ``block_sender``. ``pending`` holds it until the root has responded.
+A result passes through ``intake``, ``upload`` and ``ipfs_upload``. ``pending`` holds it until the root has responded.
 """

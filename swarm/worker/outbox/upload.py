@@ -17,7 +17,7 @@ from swarm.model import Cid, JobId
 from swarm.protocol.poll import Done, Failed
 from swarm.system.process.logs import working_on
 from swarm.worker.leasing.control import LeaseControl
-from swarm.worker.outbox.block_sender import BlockSender
+from swarm.worker.outbox.ipfs_upload import BlockSender
 from swarm.worker.outbox.journal import Journal
 from swarm.worker.outbox.pending import FIRST_WAIT_S, PendingOutcomes
 from swarm.worker.outbox.records import JournalRecord, Key

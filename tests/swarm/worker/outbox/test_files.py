@@ -16,12 +16,12 @@ from swarm.executors.base import TaskFailed
 from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.bundle import read_bundle
 from swarm.ipfs.cid import LEAF_BYTES, build
-from swarm.worker.outbox.block_sender import BlockSender
 from swarm.worker.outbox.files import store_file
+from swarm.worker.outbox.ipfs_upload import BlockSender
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage
 from tests.swarm.worker.inputs.harness import ID, generate
-from tests.swarm.worker.outbox.test_block_sender import record_holds
+from tests.swarm.worker.outbox.test_ipfs_upload import record_holds
 
 
 @pytest.fixture

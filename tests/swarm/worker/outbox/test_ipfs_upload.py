@@ -15,7 +15,7 @@ from swarm.errors import IpfsUnreachable
 from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.bundle import read_bundle
 from swarm.ipfs.frames import CompressedBlock
-from swarm.worker.outbox.block_sender import BlockSender
+from swarm.worker.outbox.ipfs_upload import BlockSender
 from swarm.worker.outbox.records import JournalRecord, State
 from swarm.worker.outbox.storage import Storage, compress_file
 
