@@ -191,14 +191,9 @@ def warn_if_javascript(capture: Capture, spec: Mapping[str, Any]) -> None:
 
 
 async def _extract(
-    capture: Capture,
-    selectors: Mapping[str, str],
-    parser: Parser,
-    *,
-    each: str | None = None,
-    schema: Mapping[str, Any] | None = None,
+    capture: Capture, selectors: Mapping[str, str], parser: Parser, *, each: str | None = None
 ) -> list[dict[str, Any]]:
-    parsed = await parser.extract(capture, selectors, each=each, schema=schema)
+    parsed = await parser.extract(capture, selectors, each=each)
     return [orjson.loads(line) for line in parsed.records.splitlines()]
 
 

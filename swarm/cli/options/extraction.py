@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any
 
 from swarm.apps.crawler.jobs.definition import JobDefinition
-from swarm.cli.base import is_logged_in, print_notice
+from swarm.cli.base import print_notice
 from swarm.cli.flags import add_flags
 from swarm.content.manifest import SCHEMA_VIOLATION
 from swarm.system.text.counts import number_of
@@ -28,25 +28,6 @@ def extraction_options(command: Callable[..., Any]) -> Callable[..., Any]:
     return add_flags(("extract", "each", "auto", *page_fields, "require", "schema"))(wrapper)
 
 
-def task_spec(
-    extract: Iterable[str],
-    each: str | None,
-    require: Iterable[str],
-    spec: str | None,
-    schema: Mapping[str, Any] | None = None,
-    *,
-    here: bool = False,
-) -> dict[str, Any]:
-    """Build a task spec from the options. Set ``here`` if this process will parse the pages itself."""
-    from swarm.apps.crawler.extract.fields import check_dependencies
-
-    values = {"extract": tuple(extract), "each": each, "require": tuple(require), "spec": spec, "schema": schema}
-    job = JobDefinition("submit", (), values)
-    if here or not is_logged_in():
-        check_dependencies(job.extract.values())
-    return job.spec
-
-
 def valid_rows(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[dict[str, Any]]:
     """Yield the rows that are not failures, and append a message to ``broken`` for each schema violation."""
     for row in rows:
@@ -56,7 +37,7 @@ def valid_rows(rows: Iterable[dict[str, Any]], broken: list[str]) -> Iterator[di
             broken.append(f"{row['_url']}: {row.get('_detail')}")
 
 
-def report_invalid_rows(broken: Sequence[str], hint: str = "") -> None:
+def report_invalid_rows(broken: Sequence[str]) -> None:
     """Print the number of rows that failed schema validation, and the first error."""
     if broken:
-        print_notice(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}{hint}")
+        print_notice(f"{number_of(len(broken), 'row')} failed schema validation, such as {broken[0]}")

@@ -14,6 +14,7 @@ import orjson
 from attrs import evolve
 from msgspec.structs import replace
 
+from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.apps.crawler.links.scope import matches
 from swarm.apps.crawler.outputs.formats import write_rows
 from swarm.apps.crawler.outputs.markdown.documents import build_entries, describe_page
@@ -25,7 +26,7 @@ from swarm.apps.crawler.reports.decisions import exit_code
 from swarm.apps.crawler.web.encodings import charset_of
 from swarm.cli.base import expect_job, job_argument, print_notice
 from swarm.cli.help import OPTION_SECTIONS
-from swarm.cli.options.extraction import extraction_options, task_spec
+from swarm.cli.options.extraction import extraction_options
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.results.archives import DEFAULT_NODE, DEFAULT_TIMEOUT_S, Source, ipfs_options, open_job
 from swarm.cli.results.verdicts import print_report, print_verdict
@@ -91,9 +92,13 @@ def parse(
     No requests are sent to the sites. Pages are read from the swarm's store, or from an archive if JOB is FILE.car or
     ipfs://CID, and parsed locally on all cores. Pages where no selector matches produce no row.
     """
+    from swarm.apps.crawler.extract.fields import check_dependencies
+
     if not extract:
         raise ConfigurationError("--extract or --auto is required", hint="example: --extract title=h1::text")
-    spec = task_spec(extract, each, require, None, schema, here=True)
+    definition = JobDefinition("submit", (), {"extract": extract, "each": each, "require": require, "schema": schema})
+    check_dependencies(definition.extract.values())
+    spec = definition.spec
     target = target_of(output, output_format, table, no_ids=no_ids, markdown=has_markdown_field(spec["extract"]))
     if target is not None and target.format in ARCHIVE_FORMATS:
         raise ConfigurationError(

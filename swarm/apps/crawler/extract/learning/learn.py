@@ -98,16 +98,13 @@ class Sample:
     values: Sequence[Any]
 
 
-def learn_field(
-    name: str, samples: Sequence[Sample], *, each: str | None = None, exact: bool = False
-) -> list[Candidate]:
+def learn_field(name: str, samples: Sequence[Sample], *, each: str | None = None) -> list[Candidate]:
     """Return the expressions that give at least one known value: those with the most hits first, then the cheapest.
 
     Args:
         name: The field's name. Selectors that mention it are preferred.
         samples: The pages. A value is a string, a number, or a list of these for ``all:``.
         each: The row selector, which the expressions are relative to.
-        exact: Compare strings exactly, instead of ignoring case, spacing and whether a URL is absolute.
     """
     proposals: dict[str, tuple[float, str]] = {}
     seeds = ((sample, index) for sample in samples for index, value in enumerate(sample.values) if is_found(value))
@@ -128,7 +125,7 @@ def learn_field(
         cost, place = proposals[expression]
         if sum(one.hits == known and one.cost <= cost for one in candidates) >= MAX_CANDIDATES:
             break
-        if verified.count((place, known)) < MAX_PER_MATCH and (run := _verify(expression, cost, samples, each, exact)):
+        if verified.count((place, known)) < MAX_PER_MATCH and (run := _verify(expression, cost, samples, each)):
             one, values = run
             if any(map(_has_struck, values, struck)):
                 one = attrs.evolve(one, cost=one.cost + STRUCK_COST)
@@ -284,7 +281,7 @@ def _differs_in_case(found: Any, wanted: Any) -> bool:
 
 
 def _verify(
-    expression: str, cost: float, samples: Sequence[Sample], each: str | None, exact: bool
+    expression: str, cost: float, samples: Sequence[Sample], each: str | None
 ) -> tuple[Candidate, list[list[Any]]] | None:
     """Run an expression, and return it with its values on each page if it gives a known one."""
     hits, rows, empty, is_ambiguous, values = 0, 0, 0, False, []
@@ -296,7 +293,7 @@ def _verify(
             values.append(found)
             rows, empty = rows + len(found), empty + sum(not is_found(value) for value in found)
             hits += sum(
-                is_found(wanted) and (value == wanted if exact else is_same(value, wanted, sample.data.base_url))
+                is_found(wanted) and is_same(value, wanted, sample.data.base_url)
                 for value, wanted in zip(found, sample.values, strict=False)
             )
         if hits and field.selector is not None and not field.is_list:

@@ -76,10 +76,6 @@ def test_a_list_value_gives_a_list_field():
     assert learn_field("x", [Sample(*page, [["green", "loose"]])])[0].expression == ".topic text: all:"
 
 
-def test_exact_matching_does_not_ignore_case():
-    assert learn_field("x", [Sample(*parse("<h1>Tea</h1>"), ["TEA"])], exact=True) == []
-
-
 def test_distant_wrappers_of_a_value_are_not_matches():
     page, _ = parse("<div>" * 300 + "<b>Green tea</b>")
 
