@@ -3,30 +3,33 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import click
 
-from swarm.cli.first_error import FirstError
 from swarm.cli.output import counts_text, show_live
 from swarm.cli.stalls import open_notices
+from swarm.content.task_names import name_any_task
 from swarm.errors import ApiError, SwarmError
-from swarm.model import TERMINAL, RefusalCode, Status, TaskId
-from swarm.stored_text import read_rate_limit, remove_variable_words
+from swarm.model import TERMINAL, Reason, RefusalCode, Status, TaskId
+from swarm.stored_text import read_rate_limit, remove_variable_words, split_traceback
 from swarm.system.net.interruption import ThreadGroup
 from swarm.system.text.forecast import Forecast, Sample
-from swarm.system.text.terminal import escape_line, unwrap
+from swarm.system.text.terminal import escape_line, fit, unwrap
 from swarm.wire.workers import AWAITING_FUNDING
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
     from swarm.client.client import Client
-    from swarm.wire import FieldWarning, JobView
+    from swarm.wire import FieldWarning, JobView, TaskView
 
 #: The time without progress after which the cause is queried. It doubles after each query.
 STALLED_AFTER_S: Final = 5.0
@@ -39,6 +42,11 @@ FIRST_LINES: Final = 5
 LINE_INTERVAL_S: Final = 10.0
 #: The refusals of workers that have no part in the job.
 _ABSTENTIONS: Final = frozenset({RefusalCode.DECLINED, RefusalCode.WORKER_STALLED})
+#: A bug affects many tasks, so a small sample finds it.
+MAX_SAMPLED_TASKS: Final = 50
+#: The pause between samples doubles within these limits, because tasks also wait for ordinary reasons.
+MIN_PAUSE_S: Final = 1.0
+MAX_PAUSE_S: Final = 30.0
 
 
 def show_progress(client: Client, job: str) -> JobView:
@@ -256,3 +264,31 @@ def _wait_reason(response: Mapping[str, Any]) -> str:
 def _list_settled(view: JobView) -> list[FieldWarning]:
     """Return a job's warnings, except a verdict that a pending repair may reverse."""
     return [warning for warning in view.warnings if not (warning.is_bad_run and view.awaits_repair)]
+
+
+class FirstError:
+    """A printer of the first exception that it finds among the tasks of a job that await a retry.
+
+    It would otherwise be shown only after the last retry.
+    """
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._next_at, self._pause_s = 0.0, MIN_PAUSE_S
+
+    def update(self, view: JobView) -> None:
+        if not view.counts.get(Status.WAITING) or time.monotonic() < self._next_at:
+            return
+        self._next_at, self._pause_s = time.monotonic() + self._pause_s, min(2 * self._pause_s, MAX_PAUSE_S)
+        with suppress(SwarmError):  # the caller notices the loss of the root itself
+            tasks = islice(self._client.tasks(job=view.id, status=Status.WAITING), MAX_SAMPLED_TASKS)
+            if task := next((task for task in tasks if task.reason == Reason.EXECUTOR_ERROR), None):
+                self._next_at = math.inf
+                print(fit(_describe_error(task), sys.stderr), file=sys.stderr, flush=True)
+
+
+def _describe_error(task: TaskView) -> str:
+    error, frames = split_traceback(task.detail or "")
+    lines = [*frames, error, f"for details: swarm show {task.id}"]
+    name = name_any_task(task.kind, task.spec)
+    return "\n  ".join([f"warning: {name} failed, and will be retried", *map(escape_line, lines)])

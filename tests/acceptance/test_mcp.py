@@ -25,10 +25,9 @@ from harness.payments import REWARD, paying_on
 from harness.preloaded import run
 from harness.scene import Scene, command, until
 from harness.sites import open_site, redirect, reply
-from swarm.apps.crawler.mcp.arguments import read_arguments
 from swarm.apps.crawler.mcp.paging import PagedText
 from swarm.apps.crawler.mcp.policy import Policy
-from swarm.apps.crawler.mcp.server import build_server
+from swarm.apps.crawler.mcp.server import build_server, read_arguments
 from swarm.apps.crawler.web.guard import Guard
 from swarm.client import Client
 from swarm.protocol.identity import is_locked

@@ -21,7 +21,7 @@ from harness.sites import open_site, redirect, reply
 from rendezvous.apps.crawler.ledger.cookies import SaveCookies
 from rendezvous.apps.crawler.ledger.logins import FinishLogin, LoginOrder, RequestSession
 from rendezvous.ledger.models.ops import LeaseRef
-from swarm.apps.crawler.access.direct import log_in_directly, open_direct_fetcher
+from swarm.apps.crawler.executors.direct import log_in_directly, open_direct_fetcher
 from swarm.apps.crawler.executors.scrape import Scrape
 from swarm.apps.crawler.parsing.parser import open_parser
 from swarm.apps.crawler.reports.builder import ReportBuilder

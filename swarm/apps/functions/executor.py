@@ -15,10 +15,10 @@ import msgspec
 import structlog
 import trio
 
-from swarm.apps.functions.children import Children, Needs, import_functions
+from swarm.apps.functions.children import MAX_WAIT_S, Children, Needs, import_functions
 from swarm.apps.functions.messages import Offered, Request, Response, Setup
+from swarm.apps.functions.presence import get_activity
 from swarm.apps.functions.process import STOP_WAIT_S, ChildDied, ChildProcess
-from swarm.apps.functions.shares import JobCore
 from swarm.apps.functions.source import UNKNOWN_VERSION
 from swarm.apps.functions.stamps import Stamps, list_differences
 from swarm.content.call_reports import Undone, encode_report
@@ -29,7 +29,7 @@ from swarm.content.environment import Kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.codec import Encoding
 from swarm.errors import ConfigurationError
-from swarm.executors.base import Execution, TaskFailed, Tools
+from swarm.executors.base import Execution, TaskDeferred, TaskFailed, Tools
 from swarm.executors.families import Family
 from swarm.ipfs.cid import LEAF_BYTES, is_raw
 from swarm.model import Reason
@@ -369,3 +369,22 @@ async def _exchange(child: ChildProcess, request: Request, body: bytes, timeout_
 
 def _report_output(child: ChildProcess) -> str:
     return encode_report(None, child.take_output())
+
+
+class JobCore:
+    """A context in which a call has one of its job's cores. It raises ``TaskDeferred`` if those stay busy."""
+
+    def __init__(self) -> None:
+        self._share = get_activity().presence.share
+
+    async def __aenter__(self) -> None:
+        if self._share.available_tokens > 0:
+            self._share.acquire_nowait()
+            return
+        with trio.move_on_after(MAX_WAIT_S):
+            await self._share.acquire()
+            return
+        raise TaskDeferred("all of the job's cores are busy", retry_after_s=0.0, site_held=True)
+
+    async def __aexit__(self, *_: object) -> None:
+        self._share.release()

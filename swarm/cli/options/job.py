@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable, Sequence
+from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -15,8 +17,8 @@ from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.apps.crawler.jobs.options import OPTIONS, options_of
 from swarm.cli.base import connect, is_logged_in, print_notice, print_warning
 from swarm.cli.flags import add_flags
-from swarm.cli.options.quoting import check_quotes
 from swarm.cli.references import find_job
+from swarm.client.jobs.option_types import Option
 from swarm.errors import ConfigurationError
 from swarm.system.process.command_line import ARGUMENTS_KEY
 from swarm.system.text import shell
@@ -33,6 +35,13 @@ _save_option: Final = click.option(
     metavar="FILE.toml",
     help="Also save the job, without its secrets, so that `swarm run` can repeat it.",
 )
+#: A host name or an IP address, with any port and path. ``span.price`` and the like are selectors.
+_ADDRESS: Final = re.compile(
+    r"(?!(?:[abip]|h[1-6]|t[dhr]|d[dlt]|[ou]l|li|div|span|img|table)\.[\w-]+$)"
+    r"(?:localhost|[\w-]+(?:\.[\w-]+)+|\[[0-9a-f:]*:[0-9a-f:.]*\]|[\w-]+(?=:[0-9]+(?:/|$)))(?::[0-9]+)?(?:[/?#].*)?",
+    re.IGNORECASE,
+)
+_SCHEME: Final = re.compile(r"[a-z]+://", re.IGNORECASE)
 
 
 def job_options(name: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
@@ -135,3 +144,30 @@ def _save_job(job: JobDefinition, path: Path) -> None:
     print_notice(f"saved the job; to repeat it, run: swarm run {shell.quote(str(path))}")
     for variable, secret in variables.items():
         print_notice(f"  {secret} was left out; set it in the environment variable {variable}")
+
+
+def check_quotes(arguments: Sequence[str], urls: Sequence[str], options: Iterable[Option]) -> None:
+    """Raise ``ConfigurationError`` if some of a command's ``urls`` continue the value of the option before them.
+
+    That happens if the shell splits a selector that has no quotes.
+    """
+    flags = {
+        flag
+        for option in options
+        if (option.metavar or "").endswith("SELECTOR") or option.name == "example"
+        for flag in (option.flag, option.short)
+    }
+
+    def is_stray(word: str) -> bool:
+        is_source = word == "-" or _SCHEME.match(word) or _ADDRESS.fullmatch(word) or os.path.exists(word)
+        return word in urls and not is_source
+
+    for index, argument in enumerate(arguments):
+        flag, has_value, value = argument.partition("=")
+        rest = [value, *arguments[index + 1 :]] if has_value else arguments[index + 1 :]
+        words = [*takewhile(is_stray, rest[1:])] if flag in flags else []
+        if 0 < len(words) < len(urls):
+            raise ConfigurationError(
+                f"{words[0]} is not a URL; the value of {flag} probably needs quotes",
+                hint=f"use: {shell.join([flag, ' '.join([rest[0], *words])])}\nif it is a host, add https:// before it",
+            )

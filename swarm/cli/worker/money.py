@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from swarm.cli.tables import print_pairs
-from swarm.cli.worker.confirmation import Confirm
 from swarm.cli.worker.options import load_settings
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
@@ -26,6 +25,7 @@ from swarm.system.text.terminal import fit
 from swarm.worker.settings import WorkerSettings
 
 if TYPE_CHECKING:
+    from swarm.cli.worker.withdrawals import Confirm
     from swarm.eth.chain_reader import ChainReader
     from swarm.eth.vouchers import Channel, Escrow, Voucher
     from swarm.model import Address, Wei

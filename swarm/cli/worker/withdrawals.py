@@ -1,9 +1,9 @@
-"""The transactions of ``swarm-worker withdraw``."""
+"""The transactions of ``swarm-worker withdraw``, and the confirmation step of the commands that spend gas."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import click
 from eth_account import Account as EthAccount
@@ -13,13 +13,19 @@ from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import withdraw_data
 
 if TYPE_CHECKING:
-    from swarm.cli.worker.confirmation import Confirm
     from swarm.eth.chain_reader import ChainReader
-    from swarm.model import Address
+    from swarm.model import Address, Wei
     from swarm.worker.payments.voucher_store import StoredAccount
 
 #: The multiple of the maximum gas cost that a transfer leaves behind. A rollup also charges an L1 fee.
 RESERVE_FACTOR: Final = 2
+
+
+class Confirm(Protocol):
+    """A confirmation step that raises if a transaction must not be sent."""
+
+    def __call__(self, question: str, *, cost_wei: Wei, worth_wei: Wei) -> None:
+        """Confirm a transaction, given its maximum gas cost and the amount that it transfers."""
 
 
 def send_ether(node: ChainReader, to: Address, *, chain_id: int, key: bytes, confirm: Confirm) -> None:

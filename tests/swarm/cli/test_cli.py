@@ -21,7 +21,7 @@ from harness.patience import TEST_TIMEOUT_S
 from swarm.apps.crawler.extract.parse import extract
 from swarm.apps.crawler.jobs.options import options_of
 from swarm.cli.commands import COMMANDS
-from swarm.cli.options.quoting import check_quotes
+from swarm.cli.options.job import check_quotes
 from swarm.cli.progress import progress_shown
 from swarm.client import Client
 from swarm.client.profile import Profile, write_profile

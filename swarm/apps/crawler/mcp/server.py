@@ -1,27 +1,27 @@
-"""The declaration of the tools, and their transport."""
+"""The declaration of the tools, the validation of their arguments, and their transport."""
 
 from __future__ import annotations
 
 import contextlib
 import inspect
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from typing import Any, Final
 
 import anyio
+import jsonschema_rs
 import orjson
 from mcp import MCPError, types
 from mcp.server import Server, ServerRequestContext
 from mcp.server.stdio import stdio_server
 
 import swarm
-from swarm.apps.crawler.mcp.arguments import read_arguments
 from swarm.apps.crawler.mcp.connection import Connection
 from swarm.apps.crawler.mcp.paging import CURSOR_PATTERN
 from swarm.apps.crawler.mcp.policy import CRAWL_OPTIONS, FIELD_OPTIONS, RENDER_OPTIONS, Policy
 from swarm.apps.crawler.mcp.results import shorten
 from swarm.apps.crawler.mcp.tools import MAX_WAIT_S, Tools
 from swarm.client.client import Client
-from swarm.errors import SwarmError
+from swarm.errors import MalformedInput, SwarmError
 
 INSTRUCTIONS: Final = """\
 Read web pages, and crawl sites for text or structured data. For one page, use read_page. For a site, test the fields \
@@ -33,6 +33,8 @@ _URL: Final = {"type": "string", "pattern": "^https?://", "description": "An HTT
 _JOB: Final = {"type": "string", "pattern": "^[0-9a-f-]{36}$", "description": "The ID from start_job."}
 _CURSOR: Final = {"type": "string", "pattern": CURSOR_PATTERN, "description": "The previous response's next_cursor."}
 _WAIT: Final = {"type": "integer", "minimum": 0, "maximum": MAX_WAIT_S, "description": "Seconds to wait until done."}
+#: What clients that send every argument put in those that were not chosen.
+_ABSENT: Final = (None, "", "null", ["null"])
 
 
 def build_server(policy: Policy, open_client: Callable[[], Client]) -> Server[Tools]:
@@ -104,3 +106,42 @@ def _declare_tools(policy: Policy) -> Iterator[types.Tool]:
                 destructive_hint=method is Tools.cancel_job,
             ),
         )
+
+
+def read_arguments(given: Mapping[str, Any], schema: dict[str, Any]) -> dict[str, Any]:
+    """Return arguments that match a tool's schema, which is the allowlist of its options.
+
+    Clients and models depart from a schema in a few ways that leave no doubt about the meaning. Those are converted
+    before the schema is enforced.
+
+    Raises:
+        MalformedInput: An argument is unknown, missing or invalid.
+    """
+    properties = schema["properties"]
+    arguments = {}
+    for spelling, value in given.items():
+        name = spelling.replace("_", "-")
+        if name not in properties:
+            raise MalformedInput(f"unknown argument {name}", hint=f"valid arguments: {', '.join(properties)}")
+        if value in _ABSENT:
+            continue
+        if name in arguments:
+            raise MalformedInput(f"{name} is given twice")
+        arguments[name] = _convert(value, properties[name]["type"])
+    try:
+        jsonschema_rs.validate(schema, arguments)
+    except jsonschema_rs.ValidationError as exc:
+        raise MalformedInput(": ".join(map(str, (*exc.instance_path[:1], exc.message)))) from exc
+    return arguments
+
+
+def _convert(value: Any, json_type: str) -> Any:
+    """Convert JSON in a string, one string for a list, and a whole number such as 5.0."""
+    if isinstance(value, str) and json_type != "string":
+        if json_type == "array" and not value.lstrip().startswith("["):
+            return [value]
+        with contextlib.suppress(orjson.JSONDecodeError):  # the schema then rejects the string
+            value = orjson.loads(value)
+    if isinstance(value, float) and value.is_integer():
+        return int(value)
+    return value

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from swarm.apps.crawler.extract.auto.page_types import GUESSED
 from swarm.apps.crawler.extract.page_hints import PageHints
 from swarm.apps.crawler.extract.parse import is_found
+from swarm.apps.crawler.extract.required import PAGE_CONDITION
 from swarm.apps.crawler.links.skips import Skip
 from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.catalog import FindingType
 from swarm.apps.crawler.reports.failures import FailureLog, PageFailure
 from swarm.apps.crawler.reports.navigation import Navigation
-from swarm.apps.crawler.reports.other_kinds import is_rowless, list_other_kinds
 from swarm.apps.crawler.reports.samples import PageSamples, read_hints
 from swarm.apps.crawler.reports.siblings import SiblingIndex
 from swarm.apps.crawler.reports.sitemaps import Sitemaps
@@ -375,3 +375,17 @@ def read_report(client: Client, job: str) -> JobReport:
     for result in client.results(job, follow=True):
         builder.add(result)
     return builder.finish(client)
+
+
+def is_rowless(page: UrlOutcome) -> bool:
+    """Return whether a page was read and gave no row."""
+    return page.record_count == 0 and page.body is not None and not page.is_sitemap_or_feed
+
+
+def list_other_kinds(spec: Mapping[str, Any], rowless: int) -> list[JobFinding]:
+    """Return a note if the spec selects pages by their markup or URL, and some gave no row."""
+    if rowless and str(spec.get("each")).startswith(PAGE_CONDITION):
+        return [catalog.OTHER_KINDS.create(rowless, condition=spec["each"])]
+    if rowless and isinstance(globs := spec.get("extract_from"), list | tuple) and globs:
+        return [catalog.OTHER_URLS.create(rowless, condition=" or ".join(map(str, globs)))]
+    return []

@@ -15,7 +15,7 @@ import queue
 import socket
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
@@ -23,16 +23,16 @@ from typing import Any, Final
 import attrs
 import msgspec
 
-from swarm.apps.crawler.spiders.credentials import SpiderCredentials
 from swarm.client.client import Client
 from swarm.client.open_jobs import ExchangeResponse
+from swarm.content.credentials import find_credential
 from swarm.content.request_options import is_reserved_header
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
 from swarm.system.net.interruption import ThreadGroup
 from swarm.system.net.urls import canonical
 from swarm.system.process.frames import encode_frame, read_frame
-from swarm.wire import Dedupe, NewTask, ResultView, encode
+from swarm.wire import Dedupe, NewTask, RequestOptions, ResultView, encode
 
 #: The key in a task's ``meta`` that holds the request's key.
 _KEY: Final = "request"
@@ -345,3 +345,37 @@ class Bridge:
         if warning not in self._warnings:
             self._warnings.add(warning)
             self._warn(warning)
+
+
+class SpiderCredentials:
+    """A record of whether a spider has sent any credential other than the cookies that sites have set.
+
+    Its jar's cookies reach the root as a header, like its own.
+
+    Attributes:
+        are_sent: It has, so the sites' cookies may belong to a login from now on.
+    """
+
+    def __init__(self) -> None:
+        #: Hashes, because a site may set a long cookie in every response.
+        self._site_cookies: set[int] = set()
+        self.are_sent = False
+
+    def record_response(self, headers: Iterable[tuple[str, str]]) -> None:
+        for name, value in headers:
+            if name.lower() == "set-cookie":
+                self._site_cookies.add(_hash_cookie(value.partition(";")[0]))
+
+    def record_request(self, request: RequestOptions | None) -> None:
+        if request is None or self.are_sent:
+            return
+        headers = {name: value for name, value in request.headers.items() if not self._is_from_site(name, value)}
+        self.are_sent = find_credential(msgspec.structs.replace(request, headers=headers)) is not None
+
+    def _is_from_site(self, name: str, value: str) -> bool:
+        return name.lower() == "cookie" and self._site_cookies.issuperset(map(_hash_cookie, value.split(";")))
+
+
+def _hash_cookie(pair: str) -> int:
+    name, _, value = pair.partition("=")
+    return hash((name.strip(), value.strip()))

@@ -2,25 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+import math
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+import trio
+from msgspec.structs import replace
+
 from swarm.apps.functions.children import Children
-from swarm.apps.functions.worker.idle_jobs import IdleJobReporter
+from swarm.apps.functions.presence import Presence
+from swarm.apps.functions.watch import Process
 from swarm.apps.functions.worker.introductions import run_introduced_peer
 from swarm.apps.functions.worker.start import open_executors
-from swarm.apps.functions.worker.usage import measure_children
 from swarm.apps.functions.worker.wage import leave_underpaid_jobs
 from swarm.content.calls import CODE_KIND, is_call
-from swarm.protocol.poll import PollRequest, PollResponse
+from swarm.protocol.poll import MAX_IDLE_JOBS, PollRequest, PollResponse
 from swarm.worker.application import ProcessUsage, Services, Startup, WorkerApplication
+from swarm.worker.inputs.cache import InputCache
 from swarm.worker.p2p import report_addresses
 from swarm.worker.results import Deferred, Failure, Result
+from swarm.worker.status import JobStatus, ProcessStatus
 
 if TYPE_CHECKING:
     from swarm.apps.functions.worker.executor import CodeExecutor
+
+#: The root reads its ledger for each list of idle jobs, and a busy worker polls many times a second.
+MIN_INTERVAL_S: Final = 2.0
+
+
+class IdleJobReporter:
+    """The source of ``idle_jobs`` for the polls that are due anyway, such as heartbeats."""
+
+    def __init__(self) -> None:
+        self._next_at = -math.inf
+
+    def extend_poll(self, request: PollRequest, children: Children) -> PollRequest:
+        if trio.current_time() < self._next_at or not (jobs := children.list_idle_jobs()):
+            return request
+        self._next_at = trio.current_time() + MIN_INTERVAL_S
+        return replace(request, idle_jobs=tuple(jobs[:MAX_IDLE_JOBS]))
 
 
 class Functions(WorkerApplication):
@@ -105,3 +127,38 @@ class Functions(WorkerApplication):
         if self._children is None:
             return None
         return measure_children(self._children, self._services.input_cache)
+
+
+def measure_children(children: Children, cache: InputCache) -> ProcessUsage:
+    return ProcessUsage(
+        jobs=tuple(_list_jobs(children, cache)),
+        memory_bytes=sum(tree.memory_bytes for tree in children.watch.trees.values()),
+        max_memory_bytes=children.watch.limits.memory_bytes,
+    )
+
+
+def _list_jobs(children: Children, cache: InputCache) -> Iterator[JobStatus]:
+    for presence in children.jobs.values():
+        if processes := tuple(_list_processes(presence, children)):
+            yield JobStatus(
+                job=presence.job,
+                requester=presence.requester,
+                processes=processes,
+                disk_bytes=cache.measure_entries(presence.cached),
+                downloaded_bytes=presence.downloaded_bytes,
+                wage_wei=str(wage_wei) if presence.is_paid and (wage_wei := presence.wage_wei) is not None else None,
+            )
+
+
+def _list_processes(presence: Presence, children: Children) -> Iterator[ProcessStatus]:
+    def measure(status: ProcessStatus, child: Process | None) -> ProcessStatus:
+        if child is None or (tree := children.watch.trees.get(child)) is None:
+            return status
+        return replace(status, cores=round(tree.measure_cores(), 2), memory_bytes=tree.memory_bytes)
+
+    for activity in presence.activities:
+        age_s = int(trio.current_time() - (activity.reserved_at or activity.started_at))
+        process = activity.process or children.watch.list_builds().get(activity)
+        yield measure(ProcessStatus(state=activity.state, function=activity.function, age_s=age_s), process)
+    for child in children.list_idle(presence.job):
+        yield measure(ProcessStatus(state="idle"), child)

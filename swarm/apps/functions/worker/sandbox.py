@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -12,7 +15,6 @@ from typing import Final
 
 import attrs
 
-from swarm.apps.functions.worker.bubblewrap import find_bubblewrap
 from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_runtime
 from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
@@ -80,6 +82,8 @@ _WAIVER_HINT: Final = (
     "with --sandbox off instead, requesters get all of this user's access, "
     "and the worker cannot serve programs that use --read or --files"
 )
+#: The first version that has ``--disable-userns``.
+_MIN_BUBBLEWRAP: Final = (0, 8)
 
 
 @attrs.frozen
@@ -257,3 +261,24 @@ def list_python_variables(python: Python) -> dict[str, str]:
 def list_loader_variables() -> dict[str, str]:
     """Return the variables without which some interpreters do not start."""
     return {name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ}
+
+
+def find_bubblewrap() -> str | None:
+    """Return the system's bubblewrap, or the copy that comes with the one-line installer's Python."""
+    return choose_bubblewrap(shutil.which("bwrap"), Path(sys.base_prefix, "bin/bwrap"))
+
+
+def choose_bubblewrap(system: str | None, bundled: Path) -> str | None:
+    """Prefer the system's copy. It gets security updates, and Ubuntu's AppArmor profile covers only that path."""
+    if bundled.exists() and (system is None or (Path(system) != bundled and _read_version(system) < _MIN_BUBBLEWRAP)):
+        return str(bundled)
+    return system
+
+
+@functools.cache
+def _read_version(program: str) -> tuple[int, ...]:
+    try:
+        output = subprocess.run([program, "--version"], capture_output=True, check=False).stdout
+    except OSError:
+        return ()
+    return tuple(map(int, re.findall(rb"\d+", output)))

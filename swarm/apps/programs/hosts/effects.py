@@ -5,13 +5,13 @@ They serve ``--resume``, and name the files that a lost call has left, and those
 
 from __future__ import annotations
 
+import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
 
-from swarm.apps.functions.file_caches import refresh_paths
 from swarm.apps.programs.hosts.link import LinkLost
 from swarm.apps.programs.resuming.records import (
     LENGTH_BYTES,
@@ -65,3 +65,24 @@ class Effects:
             refresh_paths({*self._unfinished.pop(record.task, ()), *record.written})
         if (journal := self._get_journal()) is not None:
             open_writer(os.fsencode(journal)).append(record)
+
+
+def refresh_paths(paths: Iterable[bytes]) -> None:
+    """Make this machine see the present state of some absolute paths, and of their directories. Nothing is changed.
+
+    The kernel's caches of network file systems can hide another machine's changes for a minute.
+    """
+    stale = set()
+    for path in paths:
+        ancestor = path
+        while ancestor not in stale:
+            stale.add(ancestor)
+            ancestor = os.path.dirname(ancestor)
+    for path in sorted(stale):  # a directory precedes its members
+        # FUSE looks a name up again before creating it. This always fails, because "/" cannot have a hard link.
+        with contextlib.suppress(OSError, ValueError):
+            os.link(b"/", path)
+        # NFS asks its server whenever a file or a directory is opened. Opening a pipe or a device could affect it.
+        if os.path.isdir(path) or os.path.isfile(path):
+            with contextlib.suppress(OSError):
+                os.close(os.open(path, os.O_RDONLY | os.O_NONBLOCK))

@@ -3,8 +3,8 @@
 import pytest
 import trio
 
+from swarm.apps.functions.executor import JobCore
 from swarm.apps.functions.presence import Presence
-from swarm.apps.functions.shares import JobCore
 from swarm.executors.base import TaskDeferred
 
 

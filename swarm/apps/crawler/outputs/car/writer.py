@@ -14,7 +14,7 @@ import orjson
 from swarm.apps.crawler.outputs.car import layout
 from swarm.apps.crawler.outputs.car.repeats import ArchiveContentReader
 from swarm.apps.crawler.outputs.rows import rows_of
-from swarm.client.archives import list_archive
+from swarm.client.connection import Connection
 from swarm.client.content import ContentReader, prefetch
 from swarm.client.joins import Joiner
 from swarm.client.results import Result
@@ -23,8 +23,8 @@ from swarm.content.task_names import name_result
 from swarm.errors import ApiError, PeerError, SwarmError
 from swarm.ipfs.cid import FileBuilder
 from swarm.ipfs.directory import Entry, encode_directory
-from swarm.model import DISCARDED, Cid
-from swarm.protocol.archives import ArchivedTask, JobSummary, SignedSummary
+from swarm.model import DISCARDED, Cid, JobId
+from swarm.protocol.archives import ArchivedTask, ArchivePage, JobSummary, SignedSummary
 from swarm.protocol.inputs import MAX_INPUT_BYTES
 from swarm.wire import MAX_MANIFEST_BYTES, JobView, decode, encode
 
@@ -229,3 +229,13 @@ def _has_cookies(outcome: UrlOutcome) -> bool:
 def _name_number(number: int) -> str:
     """Return a name that sorts like its number."""
     return f"{number:07d}"
+
+
+def list_archive(connection: Connection, job: JobId) -> Iterator[ArchivePage]:
+    """Yield the pages of a finished job's task list."""
+    path = f"/v1/jobs/{job}/archive"
+    page = connection.call("GET", path, ArchivePage)
+    yield page
+    while page.next is not None:
+        page = connection.call("GET", path, ArchivePage, params={"cursor": page.next})
+        yield page

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from harness.sites import certificate, open_site, redirect, reply
-from swarm.apps.crawler.access.direct import log_in_directly
+from swarm.apps.crawler.executors.direct import log_in_directly
 from swarm.apps.crawler.extract.login_page import read_login_page
 from swarm.apps.crawler.extract.parse import open_response
 from swarm.apps.crawler.web.fetcher import FetchSettings

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from harness.sites import head, open_site, reply
-from swarm.apps.crawler.access.direct import open_direct_fetcher
 from swarm.apps.crawler.executors.crawl import Crawl
+from swarm.apps.crawler.executors.direct import open_direct_fetcher
 from swarm.apps.crawler.executors.sitemaps import add_sitemaps
 from swarm.apps.crawler.parsing.parser import open_parser
 from swarm.apps.crawler.web.fetcher import FetchSettings

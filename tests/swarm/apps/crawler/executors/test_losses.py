@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from harness.sites import open_site, reply
-from swarm.apps.crawler.access.direct import open_direct_fetcher
 from swarm.apps.crawler.executors.crawl import Crawl
+from swarm.apps.crawler.executors.direct import open_direct_fetcher
 from swarm.apps.crawler.executors.scrape import Scrape
 from swarm.apps.crawler.links.skips import Skip
 from swarm.apps.crawler.parsing.parser import open_parser

@@ -13,7 +13,7 @@ import pytest
 
 from harness.kind_sites import Response, SiteModel, open_sites
 from harness.sites import open_site, reply
-from swarm.apps.crawler.access.direct import open_direct_fetcher
+from swarm.apps.crawler.executors.direct import open_direct_fetcher
 from swarm.apps.crawler.jobs.keywords import split_keywords
 from swarm.apps.crawler.web.fetcher import FetchSettings
 from swarm.apps.crawler.web.preferences import TDM_FILE_PATH, parse_tdm_file, read_reservation

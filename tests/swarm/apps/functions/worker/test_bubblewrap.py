@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from swarm.apps.functions.worker.bubblewrap import choose_bubblewrap
+from swarm.apps.functions.worker.sandbox import choose_bubblewrap
 from swarm.system.process import apparmor
 
 

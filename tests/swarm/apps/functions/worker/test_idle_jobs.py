@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import trio
 
-from swarm.apps.functions.worker.idle_jobs import MIN_INTERVAL_S, IdleJobReporter
+from swarm.apps.functions.worker.application import MIN_INTERVAL_S, IdleJobReporter
 from swarm.protocol.poll import PollRequest
 
 REQUEST = PollRequest(boot="boot-one", n=1, free=1)
