@@ -1,4 +1,4 @@
 """The workers that are connected to this root: their sessions, status and free slots, in memory.
 
-It may import the ledger and ``policy``, but no crawler code.
+It may import the ledger.
 """

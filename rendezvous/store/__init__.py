@@ -1,6 +1,6 @@
 """The root's result storage: blocks in a local directory, a bucket or Kubo, and small results in the ledger.
 
-It also verifies uploads and deletes unused content. It may import the ledger, but no crawler code.
+It also verifies uploads and deletes unused content. It may import the ledger.
 """
 
 from __future__ import annotations

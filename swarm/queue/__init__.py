@@ -1,6 +1,6 @@
 """A task queue interface with in-memory, Redis and root backends.
 
-It may import ``client`` and ``worker``, but no crawler code.
+It may import ``client`` and ``worker``.
 
     with open_queue("redis://127.0.0.1:6379/0?queue=pages") as queue:
         queue.push("https://example.com/")

@@ -1,6 +1,6 @@
 """Network messages: frozen msgspec structs with size limits, independent of HTTP, libp2p and SQL.
 
-It may import ``model`` and ``formatting``.
+It may import ``model`` and ``system.text``.
 
 Requests reject unknown fields. Responses and gossip ignore them, so that consecutive versions can interoperate.
 Peers send durations, never timestamps. Struct docstrings are published in the OpenAPI document.

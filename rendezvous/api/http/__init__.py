@@ -1,4 +1,4 @@
 """Request parsing, authentication, rate limits and response envelopes.
 
-It imports no other part of the API server, and no crawler code.
+It imports no other part of the API server.
 """

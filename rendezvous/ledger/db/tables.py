@@ -300,7 +300,7 @@ job_requests = Table(
     sqlite_with_rowid=False,
 )
 
-#: Per-job cookie jars (``tasks.cookies``).
+#: Per-job cookie jars (the crawler's ``ledger.cookies``).
 job_cookies = Table(
     "job_cookies",
     metadata,
@@ -365,7 +365,7 @@ robots = Table(
     Index("robots_by_age", "fetched_at"),
 )
 
-#: Per-job statistics on extracted fields (``crawler.field_stats``).
+#: Per-job statistics on extracted fields (the crawler's ``ledger.field_stats``).
 job_fields = Table(
     "job_fields",
     metadata,
@@ -393,7 +393,7 @@ field_warnings = Table(
 )
 partial("field_warnings_lasting", field_warnings.c.job, where="ended IS NULL")
 
-#: The jobs that use ``--on-drop repair`` (``crawler.repairs``).
+#: The jobs that use ``--on-drop repair`` (the crawler's ``ledger.repairs``).
 job_repairs = Table(
     "job_repairs",
     metadata,

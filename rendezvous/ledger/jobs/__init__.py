@@ -1,4 +1,4 @@
 """Operations on whole jobs: schedules, deliveries, open jobs and deletion.
 
-It may import ``ledger.tasks`` and the lower layers, but no crawler code.
+It may import ``ledger.tasks`` and the lower layers.
 """

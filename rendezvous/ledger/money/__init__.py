@@ -1,6 +1,6 @@
 """Payment accounting. The ledger loads this package on demand and calls it through ``ledger.state.money``.
 
-It may import the ledger and ``policy``, but not ``chain`` or crawler code.
+It may import the rest of the ledger, but not ``chain``.
 
 Four invariants ensure that a failed task is never paid and that nothing is paid twice.
 

@@ -1,4 +1,4 @@
 """The write transaction and the state that it caches.
 
-It may import ``ledger.db``, ``ledger.models`` and ``policy``, but no crawler code.
+It may import ``ledger.db``, ``ledger.models`` and ``policy``.
 """

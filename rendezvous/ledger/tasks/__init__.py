@@ -1,4 +1,4 @@
 """The task life cycle: submission, claims, the assignee check, reports and failures.
 
-It may import ``ledger.state`` and the lower layers, but no crawler code.
+It may import ``ledger.state`` and the lower layers.
 """

@@ -1,4 +1,4 @@
 """Backup and restore of a root, failover to the restored copy, and the recovery phase that follows.
 
-It may import ``api``, ``peer`` and the lower layers, but no crawler code.
+It may import ``api``, ``peer`` and the lower layers.
 """

@@ -1,4 +1,4 @@
-"""The background services that start scheduled runs and deliver their rows.
+"""The background service that starts scheduled runs. The crawler's ``deliveries`` writes their rows.
 
 It may import the API server, because a run is submitted like any other job.
 """

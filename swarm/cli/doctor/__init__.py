@@ -1,4 +1,4 @@
 """The checks that ``swarm doctor`` runs.
 
-It may import any part of ``swarm`` except ``cli``.
+It imports no other part of ``swarm.cli``.
 """

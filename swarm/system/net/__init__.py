@@ -1,4 +1,1 @@
-"""Listening addresses, certificates, proxies, backoff and network error messages.
-
-It may import ``urls``.
-"""
+"""Listening addresses, certificates, proxies, backoff and network error messages."""

@@ -1,4 +1,4 @@
 """What every program needs: its command line, settings, logs, child processes and exit.
 
-It may import ``formatting``.
+It may import ``platform`` and ``text``.
 """

@@ -1,4 +1,4 @@
 """Claiming, renewing and reporting tasks.
 
-It imports neither the worker's other stages nor crawler code.
+It imports none of the worker's other stages.
 """

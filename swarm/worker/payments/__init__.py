@@ -1,4 +1,4 @@
 """Earnings, vouchers and payment channels.
 
-It may import ``swarm.eth``, but no other part of the worker, and no crawler code.
+It may import ``swarm.eth``, but no other part of the worker.
 """

@@ -1,4 +1,4 @@
-"""robots.txt lookups for workers (``/v1/robots``). ``dispatch.crawl_delay`` applies the resulting rate limits.
+"""robots.txt lookups for workers (``/v1/robots``). ``crawl_delay`` applies the resulting rate limits.
 
 Several tasks for a host may be granted before its ``Crawl-delay`` is known. Their workers are told here to release
 them.

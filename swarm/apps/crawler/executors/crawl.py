@@ -1,6 +1,6 @@
 """The ``crawl-page`` executor: fetch a page, extract its rows as ``scrape`` does, and report its links.
 
-The root decides which links become tasks (``ledger.crawler.frontier``). Sitemaps and feeds give links but no rows,
+The root decides which links become tasks (the crawler's ``frontier``). Sitemaps and feeds give links but no rows,
 except a start URL with a row selector. A page on which no selector matches gives no row either.
 """
 

@@ -1,1 +1,1 @@
-"""Code that travels with its calls: the bundle that a pool sends, and the sandbox in which a worker runs it."""
+"""Code that travels with its calls: the bundle that a pool sends, and its dependencies."""
