@@ -15,7 +15,9 @@ def decode_text(data: bytes) -> str:
     """Return a file's text, without the Ctrl-Z that DOS programs append."""
     import webencodings
 
-    text: str = webencodings.decode(data, detect_encoding(data, is_complete=True))[0]
+    is_marked = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))  # this needs no detector
+    label = "utf-16" if is_marked else detect_encoding(data, is_complete=True)
+    text: str = webencodings.decode(data, label)[0]
     return text.removesuffix("\x1a")
 
 
