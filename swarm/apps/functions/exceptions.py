@@ -22,7 +22,7 @@ from swarm.executors.tracebacks import list_frames, mask_message, mask_text, rea
 from swarm.system.text.secrets import is_sensitive_name
 
 #: A traceback omits the code that calls the function.
-_OWN_DIRECTORIES: Final = (f"{Path(__file__).parents[1]}{os.sep}",)
+_OWN_DIRECTORIES: Final = tuple(f"{Path(__file__).parents[1] / name}{os.sep}" for name in ("functions", "programs"))
 #: The limit on each argument and attribute that leaves the machine.
 MAX_VALUE_BYTES: Final = 4096
 #: The attributes of built-in exceptions that their arguments do not restore.
