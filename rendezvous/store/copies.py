@@ -62,15 +62,7 @@ def wake_on_completion(ledger: Ledger, woken: asyncio.Event) -> Iterator[None]:
         unsubscribe()
 
 
-async def copy_manifests(
-    ledger: Ledger,
-    store: RootStore,
-    woken: asyncio.Event,
-    *,
-    file: Path,
-    kubo: str,
-    poll_interval_s: float = POLL_INTERVAL_S,
-) -> None:
+async def copy_manifests(ledger: Ledger, store: RootStore, woken: asyncio.Event, *, file: Path, kubo: str) -> None:
     """Copy inline manifests to the store until cancelled, resuming from the checkpoint.
 
     Args:
@@ -79,7 +71,6 @@ async def copy_manifests(
         woken: An event that is set when there may be new manifests.
         file: The checkpoint file.
         kubo: The destination's peer ID or address.
-        poll_interval_s: The polling interval.
     """
     position = _read_checkpoint(file, kubo)
     retry = _Retry()
@@ -97,7 +88,7 @@ async def copy_manifests(
         retry.reset()
         await asyncio.sleep(PAUSE_S)
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(poll_interval_s):
+            async with asyncio.timeout(POLL_INTERVAL_S):
                 await woken.wait()
 
 

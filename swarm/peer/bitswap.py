@@ -14,7 +14,6 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 import attrs
-import structlog
 import trio
 from libp2p.abc import INetStream
 from libp2p.bitswap.pb.bitswap_pb2 import Message
@@ -38,8 +37,6 @@ from swarm.peer.block_server import (
     close_stream,
 )
 from swarm.peer.input_source import InputSource, NoInputs
-
-log = structlog.get_logger(__name__)
 
 #: The limit for a peer with no outstanding requests, which may send only wants. 1,024 wants take 60 KiB.
 MAX_WANTS_MESSAGE_BYTES: Final = 256 * 1024

@@ -30,6 +30,7 @@ from rendezvous.api.metrics import Metrics
 from rendezvous.errors import RETRY_AFTER_OUTAGE_S
 from rendezvous.fleet.registry import Fleet
 from rendezvous.fleet.worker import Worker
+from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import (
     DoneItem,
@@ -56,7 +57,6 @@ from swarm.wire.preparations import INSTALLING
 
 if TYPE_CHECKING:
     from rendezvous.api.dispatch.vouchers import Vouchers
-    from rendezvous.ledger.ledger import Ledger
 
 #: Boots per worker with a cached response: the current one, and the previous one for late polls.
 MAX_CACHED_BOOTS: Final = 2

@@ -9,7 +9,6 @@ from itertools import chain
 from typing import Any, Final
 
 import msgspec
-import structlog
 from aiohttp import web
 
 from rendezvous.alerts.funding import uncovered_tasks
@@ -31,8 +30,6 @@ from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.wire import Page, Response
 from swarm.wire.components import Components
 from swarm.wire.workers import Stall
-
-log = structlog.get_logger()
 
 #: Number of audit log entries in the status.
 LATEST_OPERATIONS: Final = 5

@@ -26,6 +26,8 @@ from cachetools import LRUCache
 from rendezvous.api.families.base import AWAITS_WORKERS, RequestedChecks
 from rendezvous.api.metrics import Metrics
 from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
+from rendezvous.apps.crawler.ledger.frontier.queue import SINCE
+from rendezvous.apps.crawler.ledger.repairs import SaveRepairedResults
 from rendezvous.apps.crawler.page_parser import PageParser, ParserBusy
 from rendezvous.apps.crawler.refetches import cross_check, mark_misread
 from rendezvous.fleet.registry import Fleet
@@ -332,8 +334,6 @@ class SpotChecks:
         if tuple(outcomes) != manifest.outcomes:
             amended = _add_file(encode_manifest(msgspec.structs.replace(manifest, outcomes=tuple(outcomes))), blocks)
             await self._store.put_many(list(blocks.items()))
-            from rendezvous.apps.crawler.ledger.repairs import SaveRepairedResults
-
             await self._ledger.call(SaveRepairedResults(job=task.job, results={item.cid: amended.cid}))
             return Difference(is_amended=True)
         return Difference() if is_conclusive else None
@@ -347,7 +347,6 @@ class SpotChecks:
         self, outcome: UrlOutcome, task: CheckedTask, extracted: list[Mapping[str, Any]]
     ) -> Difference | None:
         """Compare one page with its reported rows, or return None if the check is inconclusive."""
-        from rendezvous.apps.crawler.ledger.frontier.queue import SINCE
         from swarm.apps.crawler.links.scope import matches
 
         records, content_type = outcome.records, outcome.headers.get("content-type", "")

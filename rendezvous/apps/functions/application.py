@@ -6,11 +6,23 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from rendezvous.application import RootApplication
-from rendezvous.apps.functions.ledger.hooks import FunctionHooks
+from rendezvous.apps.functions.ledger.code_senders import AllowCode, DenyCode, allow_code, deny_code, fail_denied_tasks
+from rendezvous.ledger.hooks import Handlers, LedgerHooks, one_by_one
+from rendezvous.ledger.state.transaction import Transaction
 
 if TYPE_CHECKING:
     from rendezvous.api.http.request import Route
     from rendezvous.api.services import ApplicationServices, RootParts
+
+
+class FunctionHooks(LedgerHooks):
+    """Keeps the permissions to send code, and fails the calls of requesters who have lost theirs."""
+
+    def load_handlers(self) -> Handlers:
+        return {AllowCode: one_by_one(allow_code), DenyCode: one_by_one(deny_code)}
+
+    def sweep(self, tx: Transaction) -> bool:
+        return fail_denied_tasks(tx)
 
 
 class FunctionsApplication(RootApplication):

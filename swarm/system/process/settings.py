@@ -213,7 +213,6 @@ def load(
     environment: Mapping[str, str],
     *,
     prefix: str = ENVIRONMENT_PREFIX,
-    other_variables: Collection[str] = (),
     other_prefixes: Sequence[str] = (),
 ) -> S:
     """Build a section. Command-line values override the environment, which overrides the defaults.
@@ -224,7 +223,6 @@ def load(
             already parsed.
         environment: The environment. Unknown variables that start with ``prefix`` are errors.
         prefix: The prefix of this program's variables.
-        other_variables: Other programs' variables to ignore.
         other_prefixes: Other programs' prefixes to ignore.
 
     Raises:
@@ -235,7 +233,7 @@ def load(
     for name in given:
         if name not in fields:
             raise _unknown_name_error("setting", name, fields)
-    variables = {declaration.variable for declaration in settings} | OTHER_VARIABLES | set(other_variables)
+    variables = {declaration.variable for declaration in settings} | OTHER_VARIABLES
     for name in environment:
         if name.startswith(prefix) and name not in variables and not name.startswith(tuple(other_prefixes)):
             _reject_variable(name, environment[name], variables)

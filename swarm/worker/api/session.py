@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-import structlog
 import trio
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
@@ -31,8 +30,6 @@ from swarm.protocol.poll import (
 from swarm.stored_text import read_revocation_reason
 from swarm.wire import MAX_POLL_BYTES, decode, encode
 from swarm.worker.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
-
-log = structlog.get_logger()
 
 Push = WakeUpPush | CancelPush | PausePush | GrantPush
 

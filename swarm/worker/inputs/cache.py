@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import attrs
-import structlog
 import trio
 
 from swarm.content.call_reports import INPUT_TOO_LARGE
@@ -41,8 +40,6 @@ from swarm.worker.inputs.root import RootSource
 from swarm.worker.inputs.snapshots import Snapshot
 from swarm.worker.inputs.trees import Tree, backdate, measure_directory, measure_tree, recall_size
 from swarm.worker.inputs.usage import get_usage
-
-log = structlog.get_logger()
 
 #: The failure reason for an input that a function has changed.
 INPUT_MODIFIED: Final = "input_modified"

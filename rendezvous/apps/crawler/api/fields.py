@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
-from rendezvous.apps.crawler.ledger.field_stats import FieldReader
+from rendezvous.apps.crawler.ledger.field_stats import EndWarnings, FieldReader
 from rendezvous.apps.crawler.services import CrawlerServices
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.admin_ops import Resume
@@ -45,7 +45,6 @@ async def end_warnings(server: ApiServer, call: Posted[EndWarningsCall]) -> Fiel
 
     If the warnings paused the job, it resumes once all of them are resolved.
     """
-    from rendezvous.apps.crawler.ledger.field_stats import EndWarnings
     from rendezvous.apps.crawler.quality.field_guard import GUARD
 
     job, owner, body = call.path("id"), call.identity.owner_filter, call.body
