@@ -242,7 +242,6 @@ async def build_server(
         is_stopping=stop.is_set,
         stop=stop.set,
         started_at=time.monotonic(),
-        base_fee_wei=get_no_price if reconciler is None else reconciler.base_fee_wei,
         gas_price=get_no_price if reconciler is None else reconciler.fetch_gas_price,
         chain_seen=(lambda: None) if reconciler is None else reconciler.seen,
         node_status=NodeStatus if reconciler is None else reconciler.node_status,

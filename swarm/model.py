@@ -140,16 +140,6 @@ TRANSITIONS: Final[Mapping[Transition, TransitionRule]] = {
 }
 
 
-def sources(transition: Transition) -> frozenset[Status]:
-    """Return the statuses that a transition may start from."""
-    return frozenset(status for status in TRANSITIONS[transition].sources if status is not None)
-
-
-def targets(transition: Transition) -> frozenset[Status]:
-    """Return the statuses that a transition may lead to."""
-    return TRANSITIONS[transition].targets
-
-
 class Settle(enum.StrEnum):
     """The payment method of a job. It is fixed when the job is created."""
 

@@ -95,8 +95,7 @@ class ApiServer:
         is_stopping: returns whether the root is shutting down.
         stop: starts the shutdown.
         started_at: the value of ``clock`` at startup.
-        base_fee_wei: returns the current base fee, or None if there is no chain or it is unreachable.
-        gas_price: returns the whole price of a transaction, or None in the same cases.
+        gas_price: returns the whole price of a transaction, or None if there is no chain or it is unreachable.
         accept: signs the acceptance of a completion.
         alerts: the active alerts.
         watch: raises alerts.
@@ -143,7 +142,6 @@ class ApiServer:
     wall: Callable[[], float]
     is_stopping: Callable[[], bool]
     started_at: float
-    base_fee_wei: Callable[[], Awaitable[Wei | None]]
     accept: Accept
     alerts: Alerts
     watch: AlertMonitor

@@ -42,7 +42,7 @@ from rendezvous.ledger.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.eth.gas import GasPrice
 from swarm.eth.json_rpc import is_rate_limited, redact_url
-from swarm.model import TERMINAL, Address, Transition, Wei
+from swarm.model import TERMINAL, Address, Transition
 from swarm.system.net.backoff import backoff_delay
 from swarm.wire import EthereumSettings
 
@@ -156,11 +156,6 @@ class Reconciler:
     def node_status(self) -> NodeStatus:
         """Return the time of the state in ``seen``, and the node's current failure."""
         return self._node_status
-
-    async def base_fee_wei(self) -> Wei | None:
-        """Return the latest block's base fee, or None if it is unavailable."""
-        price = await self.fetch_gas_price()
-        return None if price is None else price.base_fee_wei
 
     async def fetch_gas_price(self) -> GasPrice | None:
         """Return the price that a transaction would pay now, or None if it is unavailable."""

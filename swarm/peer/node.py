@@ -365,11 +365,6 @@ class Peer:
         """Close all connections to a peer."""
         await self._alive().host.get_network().close_peer(parse_peer_id(peer_id))
 
-    def redial(self) -> None:
-        """Redial disconnected roots now, for example because their API is responding again."""
-        if self._node is not None:
-            self._node.dialer.redial_roots()
-
     def _alive(self) -> _Node:
         if self._node is None:
             raise ClosedError("the peer is closed or restarting")

@@ -15,8 +15,6 @@ from swarm.model import (
     Status,
     Transition,
     is_retryable,
-    sources,
-    targets,
 )
 
 WAITING, PENDING, ACTIVE = Status.WAITING, Status.PENDING, Status.ACTIVE
@@ -97,9 +95,7 @@ def test_transitions_per_actor(actor: Actor) -> None:
 
 @pytest.mark.parametrize("transition", Transition)
 def test_only_submit_has_no_source_status(transition: Transition) -> None:
-    assert targets(transition) == TRANSITIONS[transition].targets
-    assert sources(transition) == TRANSITIONS[transition].sources - {None}
-    assert (sources(transition) == set()) == (transition is Transition.SUBMIT)
+    assert (TRANSITIONS[transition].sources <= {None}) == (transition is Transition.SUBMIT)
 
 
 def test_finished_task_cannot_be_granted() -> None:

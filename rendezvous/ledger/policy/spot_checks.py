@@ -73,11 +73,6 @@ def streak_after_failed_check(streak: int, *, may_be_misread: bool) -> int:
     return streak - passed + (passed // 2 if may_be_misread else 0)
 
 
-def is_suspect(streak: int) -> bool:
-    """Return whether a worker still has a penalty for being outvoted."""
-    return streak < 0
-
-
 #: A digest of each non-empty field in a result.
 View = Mapping[str, str]
 

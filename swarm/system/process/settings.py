@@ -369,11 +369,6 @@ def number(minimum: float, maximum: float = math.inf) -> Callable[[str], float]:
     return parse
 
 
-def fraction(given: str) -> float:
-    """Parse a number from 0 to 1."""
-    return number(0.0, 1.0)(given)
-
-
 def choice(*choices: str) -> Callable[[str], str]:
     """Return a case-insensitive parser for a fixed set of values."""
 

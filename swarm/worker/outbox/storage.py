@@ -224,11 +224,6 @@ class Storage:
     def is_public(self, cid: Cid) -> bool:
         return cid in self._public
 
-    def keep(self, blocks: Sequence[tuple[Cid, bytes]]) -> None:
-        """Store unpinned blocks for peers to fetch, if there is space. Call this from a thread."""
-        with contextlib.suppress(StoreFull):
-            self._blocks.put_many(blocks)
-
     def release(self, fence: int) -> None:
         """Unpin an execution's content, once its outcome is in the journal or abandoned."""
         self._pins.pop(fence, None)

@@ -58,7 +58,7 @@ async def test_redial_skips_backoff() -> None:
         alice._alive().dialer._rng = lambda: 1e6  # makes the backoff last for days
         await eventually(lambda: alice._alive().dialer._redial_requested.statistics().tasks_waiting)
         async with open_peer(config("root", listen=(f"/ip4/127.0.0.1/tcp/{port}",))) as root:
-            alice.redial()
+            alice._alive().dialer.redial_roots()
             await eventually(lambda: root.id in alice.peers())
 
 

@@ -15,7 +15,6 @@ from rendezvous.ledger.policy.spot_checks import (
     check_rate,
     choose_step,
     compare,
-    is_suspect,
     refetch_rate,
     should_ban,
     streak_after_failed_check,
@@ -108,7 +107,6 @@ def test_outvoted_penalty_accumulates_up_to_limit() -> None:
         *(-10, -10, -10, -11, -49, -50, -50, -50)
     ]
     assert refetch_rate(-5) == check_rate(-5) == 1
-    assert [is_suspect(streak) for streak in (-1, 0, 1)] == [True, False, False]
 
 
 def test_parser_mismatch_halves_streak_and_fabrication_resets_it() -> None:
