@@ -30,7 +30,7 @@ from swarm.errors import MalformedInput
 from swarm.model import DISCARDED, Reason
 from swarm.wire import RequestOptions, Submission
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("swarm.crawling")
 
 
 def crawl(
