@@ -57,16 +57,6 @@ class Program:
         return self.read_reports()
 
 
-class OwnedWorker(Worker):
-    """A worker that runs as its machine's owner."""
-
-    #: The command line of ``swarm-worker`` for that user.
-    program: list[str]
-
-    def argv(self) -> list[str]:
-        return [*self.program, *super().argv()[1:]]
-
-
 class CodeLab:
     """A root, workers that accept code, and requesters that send it.
 
@@ -109,7 +99,7 @@ class CodeLab:
             self._keys[requester] = self.operate("keys", "add", "requester", requester, "--allow-code")
         return self._keys[requester]
 
-    def start_worker(self, name: str, *options: str, wait: bool = True, **variables: str) -> OwnedWorker:
+    def start_worker(self, name: str, *options: str, wait: bool = True, **variables: str) -> Worker:
         home = self.scene.directory / f"home-{name}"
         home.mkdir(mode=0o700)
         if self._owner is not None:
@@ -117,7 +107,7 @@ class CodeLab:
         env = {"HOME": str(home), "PATH": "/usr/bin:/bin", "UV_PYTHON_DOWNLOADS": "never"}
         env |= self.index.environment | variables
         options = ("--accept-code", "--p2p", "off", "--name", name, *options)
-        worker = OwnedWorker(self.scene, self.root, options, name=name, link=self.root.join_link, netns=None, env=env)
+        worker = Worker(self.scene, self.root, options, name=name, link=self.root.join_link, netns=None, env=env)
         worker.program, worker.data = self._worker_program, home / "worker"
         worker.start()
         if wait:

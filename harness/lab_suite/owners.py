@@ -16,7 +16,7 @@ from pathlib import Path
 import psutil
 
 from harness.cpu_time import read_cpu_time
-from harness.lab_suite.code_lab import INTERFACES, CodeLab, OwnedWorker, Program
+from harness.lab_suite.code_lab import INTERFACES, CodeLab, Program, Worker
 from harness.package_index import IndexServer, list_files, write_files
 from harness.scene import Scene, until
 
@@ -50,7 +50,7 @@ def generate_text(compressed_bytes: int) -> str:
     return base64.b64encode(random.Random(0).randbytes(compressed_bytes)).decode()
 
 
-def control(worker: OwnedWorker, *arguments: str) -> str:
+def control(worker: Worker, *arguments: str) -> str:
     """Run a command of ``swarm-worker`` as the owner, and return its output."""
     name = f"control-{time.monotonic_ns()}"
     process = worker.scene.start(name, [*worker.program, *arguments, "--data", str(worker.data)])
@@ -58,11 +58,11 @@ def control(worker: OwnedWorker, *arguments: str) -> str:
     return process.out.read_text()
 
 
-def list_guests(worker: OwnedWorker) -> list[psutil.Process]:
+def list_guests(worker: Worker) -> list[psutil.Process]:
     return list(psutil.Process(worker.process.pid).children(recursive=True))
 
 
-def has_guest(worker: OwnedWorker, name: str) -> bool:
+def has_guest(worker: Worker, name: str) -> bool:
     with contextlib.suppress(psutil.NoSuchProcess):
         return any(process.name() == name for process in list_guests(worker))
     return False
@@ -101,7 +101,7 @@ def expect_message(program: Program, text: str) -> None:
     program.process.kill()
 
 
-def check_cores(lab: CodeLab, interface: str, worker: OwnedWorker) -> float:
+def check_cores(lab: CodeLab, interface: str, worker: Worker) -> float:
     program = lab.start_program(interface, "alice", "guest.py", "burn", 7)
     until(lambda: len(list_guests(worker)) >= 7, "the call's processes")
     before, started_at = read_cpu_time(worker.process.pid), time.monotonic()

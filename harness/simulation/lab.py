@@ -79,7 +79,7 @@ class CallWorker(Worker):
             job = grant.task.job
             if len(self._running) < self.slots and running[job] < self._job_cores[job]:
                 self._queue.remove(grant)
-                if self.state.started(grant.fence):
+                if self.state.leases.started(grant.fence):
                     running[job] += 1
                     self._running[grant.fence] = grant
                     self._run(grant, 0)
@@ -101,7 +101,7 @@ class CallWorker(Worker):
 
     def _release_if_waiting(self, grant: Grant) -> None:
         if grant in self._queue:
-            self._apply(self.state.release(grant.fence, self.now))
+            self._apply(self.state.leases.release(grant.fence, self.now))
             self._step()
 
     def _run(self, grant: Grant, index: int) -> None:

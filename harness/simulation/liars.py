@@ -10,8 +10,9 @@ import asyncio
 import random
 import tempfile
 from collections import Counter
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -128,13 +129,11 @@ class _Checks(SpotChecks):
         return self._world.now
 
     def live(self) -> list[Any]:
-        return []  # no worker has a task filter
+        facts = SimpleNamespace(filter=None, is_off_duty=False)
+        return [SimpleNamespace(ref=ref, facts=facts, fits=lambda *_: True) for ref in self._workers]
 
     def list_returning(self) -> list[Any]:
         return []
-
-    def addresses_for(self, *_: Any, exclude: Container[WorkerRef], **__: Any) -> set[str]:
-        return {ref.address for ref in self._workers if ref not in exclude}
 
     async def _compare_result(self, item: DoneItem, task: CheckedTask, rows: list[Mapping[str, Any]]) -> Difference:
         row, page = self.results[item.cid]

@@ -1,5 +1,7 @@
 """Form logins in a swarm of real processes."""
 
+import contextlib
+import re
 from urllib.parse import parse_qs
 
 import pytest
@@ -96,8 +98,9 @@ def test_root_logs_in_for_all_workers(scene: Scene):
     assert reason == "login_failed"
     assert "no cookie for 127.0.0.1" in detail
 
-    files = [path for path in scene.directory.rglob("*") if path.is_file()]
-    assert not [path for path in files for secret in (b"s3cret", b"hunter2") if secret in path.read_bytes()]
+    for path in scene.directory.rglob("*"):
+        with contextlib.suppress(FileNotFoundError):  # a worker has renamed a temporary file
+            assert not (path.is_file() and re.search(b"s3cret|hunter2", path.read_bytes())), path
 
 
 def test_unverified_login_is_a_gap_in_every_interface(scene: Scene, capsys, caplog, monkeypatch):

@@ -448,10 +448,10 @@ def test_an_encoding_error_shows_only_the_values_of_a_chunk_that_shares_an_argum
 
 def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_meanwhile(caller):
     source = """
-        import multiprocessing, os, pathlib
+        import multiprocessing, os, pathlib, select
         READER, WRITER = os.pipe()
         with multiprocessing.Pool(2) as pool:
-            result = pool.apply_async(os.read, [READER, 1])
+            result = pool.apply_async(select.select, [[READER], [], []])
             pathlib.Path("progress").write_text("started")
             os.write(WRITER, b".")
             result.get()
@@ -528,7 +528,7 @@ def test_resuming_reuses_a_call_that_reads_the_shared_output_of_its_command(call
 
 def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(caller):
     source = """
-        import ctypes, multiprocessing, os, signal
+        import ctypes, multiprocessing, os, select, signal
         STARTED, CREATED = os.pipe(), os.pipe()
         def work():
             os.read(STARTED[0], 1)
@@ -537,7 +537,7 @@ def test_resuming_ignores_a_temporary_file_of_a_call_that_was_killed(caller):
             os.write(CREATED[1], b".")
             signal.pause()
         def wait():  # looking for the file would make it an input
-            os.read(CREATED[0], 1)
+            select.select([CREATED[0]], [], [])
         os.makedirs("out", exist_ok=True)
         pool = multiprocessing.Pool(2)
         pool.apply_async(work)

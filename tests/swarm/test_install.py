@@ -9,11 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.installer.install import APP_CONTROL_ADVICE, InstallError, install, install_lock
+from swarm.installer.install import _CHECKED_MODULES, APP_CONTROL_ADVICE, InstallError, install, install_lock
 
 pytestmark = pytest.mark.slow
-
-MODULES = ("cli/worker/installed", "worker/start", "crawler/parsing/parser_process", "peer/node")
 
 
 def write_wheel(path: Path, files: dict[str, str]) -> Path:
@@ -61,7 +59,7 @@ def install_version(home: Path, version: int, lock: str, program: str = "import 
     """Install a version of the project, and return its directory."""
     shutil.rmtree(home / "tmp", ignore_errors=True)
     (home / "tmp").mkdir(parents=True)
-    files = {f"swarm/{module}.py": "" for module in MODULES}
+    files = {module.replace(".", "/") + ".py": "" for module in _CHECKED_MODULES}
     files |= {"swarm/__init__.py": program, f"swarm/only_{version}.py": "", "rendezvous/__init__.py": ""}
     files |= {"swarm/installer/worker.txt": lock, "swarm/installer/build.txt": ""}
     install(home, write_wheel(home / f"tmp/task_swarm-{version}-py3-none-any.whl", files))

@@ -43,11 +43,18 @@ def connect():
 
 
 def fill_with_arguments(client, pool):
+    """Return the error of a submission, or the reason for the job's pause if the root pauses it first."""
+
+    def find_notice():
+        if futures[-1].done() and futures[-1].exception():
+            return str(futures[-1].exception())
+        return next((stall.message for stall in client.job(pool.job).stalls if "disk" in stall.message), None)
+
     futures = []
-    while not (futures and futures[-1].done() and futures[-1].exception()):
+    while not (futures and (notice := find_notice())):
         futures += [pool.submit(fillers.measure, os.urandom(5000).hex()) for _ in range(100)]
-        until(lambda: futures[-1].done() or client.job(pool.job).total >= len(futures), "the calls to be sent")
-    return str(futures[-1].exception())
+        until(lambda: find_notice() or client.job(pool.job).total >= len(futures), "the calls to be sent")
+    return notice
 
 
 def fill_with_results(client, pool):
