@@ -6,7 +6,7 @@ import functools
 import math
 import time
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarm.apps.functions.pool.routes import format_worker_command
 from swarm.apps.functions.pool.sent_code import CHECK_INTERVAL_S
@@ -27,9 +27,6 @@ from swarm.system.platform.resources import count_cores
 from swarm.system.text import shell
 from swarm.wire import MAX_REQUIRED_LABELS
 from swarm.wire.workers import KindSupport
-
-if TYPE_CHECKING:
-    pass
 
 _PYTHON_LABEL: Final = PYTHON_LABEL_PREFIX + OWN_PYTHON
 #: A task may require labels for Python, the layout, the processor and isolation.

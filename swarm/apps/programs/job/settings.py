@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarm.apps.functions.privacy.known import list_settings
 from swarm.apps.functions.privacy.pickles import SecretCheck
@@ -14,9 +14,6 @@ from swarm.apps.programs.notices import NOTICES, VARIABLE_HINT
 from swarm.apps.programs.pickles.globals import Globals
 from swarm.content.layout import Layout
 from swarm.system.text.secrets import is_secret_variable
-
-if TYPE_CHECKING:
-    pass
 
 
 class LocalSettings:
