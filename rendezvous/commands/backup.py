@@ -68,7 +68,7 @@ def _back_up(settings: RootSettings, engine: Engine, ledger_name: str, directory
     if root.copies.exists():
         print_text("results stored in Kubo (--ipfs) are not included: back up its repository separately", err=True)
     with suppress(LedgerUnavailable):  # a ledger that has not been migrated has no bucket
-        if bucket := LedgerReader(engine).bucket_url():
+        if bucket := LedgerReader(engine, hooks=()).bucket_url():
             print_text(f"results stored in {bucket} are not included: back up the bucket separately", err=True)
 
 

@@ -65,7 +65,7 @@ class LedgerReader(
     """
 
     def __init__(
-        self, engine: LedgerEngine, *, hooks: Sequence[LedgerHooks] = (), settings: LedgerSettings | None = None
+        self, engine: LedgerEngine, *, hooks: Sequence[LedgerHooks], settings: LedgerSettings | None = None
     ) -> None:
         super().__init__(engine)
         self.hooks = hooks

@@ -71,7 +71,7 @@ async def collect(settings: RootSettings, directory: RootDirectory, *, min_age_s
             stack.enter_context(disk.use_reserve())
         engine = open_reading_engine(location)
         stack.callback(engine.dispose)
-        reader = LedgerReader(engine)
+        reader = LedgerReader(engine, hooks=())
         is_blank = directory.has_ledger and migration_state(engine).present is None
         if is_blank or has_lost_ledger(directory, reader):
             raise _refuse_collection()

@@ -163,7 +163,7 @@ def test_tasks_complete_once_when_root_database_and_workers_are_killed(
 def _histories(ledger: str) -> dict[str, list[dict[str, Any]]]:
     """Read every task's events from the database, because an API call for each would be slow."""
     engine = open_reading_engine(ledger)
-    reader = LedgerReader(engine)
+    reader = LedgerReader(engine, hooks=())
     histories: dict[str, list[dict[str, Any]]] = {}
     after = 0
     while events := reader.events_after(after):

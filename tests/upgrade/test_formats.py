@@ -254,7 +254,7 @@ def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
     engine = open_engine(ledger)
     migrate(engine)
 
-    backlog = MoneyReader(LedgerReader(engine)).backlog(payer, now=0)
+    backlog = MoneyReader(LedgerReader(engine, hooks=())).backlog(payer, now=0)
 
     engine.dispose()
     assert backlog is not None

@@ -96,7 +96,7 @@ def back_up_all(directory: RootDirectory, engine: Engine, target: Path, *, progr
             # If the root has lost a block that a result still references, this is the last copy, so keep it. If the
             # references cannot be determined, keep everything.
             with _open_blocks(target) as blocks, suppress(ConfigurationError, LedgerUnavailable):
-                blocks.delete_many(asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine))))
+                blocks.delete_many(asyncio.run(unneeded(obsolete, blocks, LedgerReader(engine, hooks=()))))
                 blocks.compact()
     return written
 
@@ -105,7 +105,7 @@ def _read_position(engine: Engine) -> list[int]:
     """Return two numbers that grow with a ledger's history. Each restore raises the first."""
     if migration_state(engine).present is None:
         return [0, 0]
-    reader = LedgerReader(engine)
+    reader = LedgerReader(engine, hooks=())
     return [reader.term(), reader.last_event_id()]
 
 

@@ -249,7 +249,7 @@ def test_standbys_are_told_from_archivers_with_or_without_privileges(server: Pos
             until(lambda: server.execute("SELECT count(write_lsn) FROM pg_stat_replication") == [(2,)], "both clients")
             for user in ("root", "plain"):
                 engine = open_reading_engine(server.url().replace("root@", f"{user}@"))
-                replication = LedgerReader(engine).replication()
+                replication = LedgerReader(engine, hooks=()).replication()
                 engine.dispose()
                 assert replication is not None
                 assert (replication.standbys, replication.other_clients) == (("db2",), ("pg_receivewal",))
