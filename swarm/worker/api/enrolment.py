@@ -364,9 +364,8 @@ class Member:
             raise _not_a_root(url, exc) from exc
         term = self._latest_term(settings, key_id)
         check_term(url, settings, term)
-        if trusted is None:
-            report = log.info if is_this_machine(urlsplit(url).hostname or "") else log.warning
-            report(
+        if trusted is None and not is_this_machine(urlsplit(url).hostname or ""):
+            log.warning(
                 "root_trusted_on_first_use",
                 key_id=key_id,
                 url=url,
