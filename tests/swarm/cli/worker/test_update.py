@@ -8,8 +8,11 @@ from swarm.cli.worker.installation import remove_old_versions
 from swarm.cli.worker.program import main
 from swarm.errors import ConfigurationError
 from swarm.installer.selection import read_selection, restore_selection
+from swarm.ipfs import index_file, small_blocks
 from swarm.system.process.portable import lock_file
 from swarm.worker.embed import Worker
+from swarm.worker.outbox import journal
+from swarm.worker.payments import voucher_store
 from swarm.worker.settings import WorkerSettings
 
 LINK = "http://127.0.0.1:1/join"
@@ -61,3 +64,8 @@ def test_selected_and_running_versions_are_not_removed(tmp_path):
 
     remaining = sorted(path.name for path in tmp_path.glob("*-*"))
     assert remaining == ["packages-running", "packages-selected", "python-selected"]
+
+
+def test_the_previous_release_can_open_what_a_failed_trial_has_opened():
+    versions = [module.SCHEMA_VERSION for module in (journal, voucher_store, index_file, small_blocks)]
+    assert versions == [1, 1, 1, 1], "first make --trial leave the file at its old version; see swarm.cli.worker.update"
