@@ -53,6 +53,8 @@ NO_HOST: Final = ""
 #: The limits on ``NewTask.max_run_s``, for function calls and for all other tasks.
 MAX_CALL_RUN_S: Final = 604_800
 MAX_RUN_S: Final = 3600
+#: The longest time for which a call with a checkpoint can wait for an absent worker.
+MAX_AWAY_S: Final = 604_800
 DEFAULT_EXPIRY_S: Final = 604_800.0
 MAX_EXPIRY_S: Final = 2_592_000
 

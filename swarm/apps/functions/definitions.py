@@ -16,6 +16,7 @@ from swarm.apps.functions.source import read_version
 from swarm.content.locations import MAIN_NAMES, Location, locate_in_main, name_module
 from swarm.errors import ConfigurationError
 from swarm.wire import MAX_CALL_RUN_S, MAX_INT, MAX_SLOTS
+from swarm.wire.tasks import MAX_AWAY_S
 from swarm.wire.workers import Resources
 
 Function = TypeVar("Function", bound=Callable[..., Any])
@@ -36,6 +37,8 @@ class Definition:
 
     Attributes:
         version: None if the function has no decorator.
+        checkpoint: Each call has a directory on its worker that survives restarts.
+        away_s: How long a call with a checkpoint waits for an absent worker, or None for the default.
         declared_in: The globals of the module that applied the decorator, if it did so at its top level.
     """
 
@@ -48,6 +51,8 @@ class Definition:
     is_deterministic: bool = False
     keeps_tuples: bool = True
     resources: Resources | None = None
+    checkpoint: bool = False
+    away_s: float | None = None
     declared_in: Mapping[str, Any] | None = attrs.field(default=None, eq=False, repr=False)
 
     @property
@@ -92,6 +97,8 @@ def task(
     cores: int | None = ...,
     memory: str | int | None = ...,
     gpus: int | None = ...,
+    checkpoint: bool = ...,
+    away: str | float | None = ...,
 ) -> Callable[[Function], Function]: ...
 
 
@@ -107,6 +114,8 @@ def task(
     cores: int | None = None,
     memory: str | int | None = None,
     gpus: int | None = None,
+    checkpoint: bool = False,
+    away: str | float | None = None,
 ) -> Any:
     """Set a function's options, and let workers offer it with ``--tasks``. It can still be called directly.
 
@@ -125,6 +134,9 @@ def task(
             default is one.
         memory: The memory that each call reserves, such as ``"8GB"``. It decides where calls run, and is not a limit.
         gpus: The number of NVIDIA GPUs that each call has to itself, through ``CUDA_VISIBLE_DEVICES``.
+        checkpoint: Give each call a directory, named by ``SWARM_CHECKPOINT``, that survives restarts of its worker.
+        away: How long a call with a checkpoint waits for an absent worker before another starts it, such as ``"12h"``
+            or a number of seconds. The default is one hour, and the limit is seven days.
 
     Raises:
         ConfigurationError: An argument is invalid, or the function is a generator.
@@ -138,6 +150,7 @@ def task(
     """
     _check_options(timeout, attempts, version)
     resources = _read_resources(cores, memory, gpus)
+    away_s = read_away_s(away, checkpoint=checkpoint)
     caller = sys._getframe(1)
     declared_in = caller.f_globals if caller.f_code.co_name == "<module>" else None
 
@@ -151,6 +164,8 @@ def task(
             is_deterministic=deterministic,
             keeps_tuples=keep_tuples is None or bool(keep_tuples),
             resources=resources,
+            checkpoint=bool(checkpoint),
+            away_s=away_s,
             declared_in=declared_in,
         )
         setattr(function, _ATTRIBUTE, definition)
@@ -190,6 +205,27 @@ def _check_options(timeout: object, attempts: object, version: object) -> None:
         raise ConfigurationError(f"attempts must be an integer from 1 to {MAX_ATTEMPTS}, not {attempts!r}")
     if version is not None and not (isinstance(version, str) and 1 <= len(version) <= MAX_VERSION_CHARS):
         raise ConfigurationError(f"version must be a string of 1 to {MAX_VERSION_CHARS} characters, not {version!r}")
+
+
+def read_away_s(away: object, *, checkpoint: bool) -> float | None:
+    """Convert the ``away`` option to seconds.
+
+    Raises:
+        ConfigurationError: It is invalid, or there is no checkpoint.
+    """
+    if away is None:
+        return None
+    if not checkpoint:
+        raise ConfigurationError("away applies only to calls with a checkpoint", hint="add checkpoint=True")
+    from swarm.system.process.settings import duration_s
+
+    try:
+        away_s = duration_s(str(away))
+    except ValueError as exc:
+        raise ConfigurationError(f"away must be {exc}, not {away!r}") from None
+    if not 0 < away_s <= MAX_AWAY_S:
+        raise ConfigurationError(f"away must be a positive duration, up to seven days, not {away!r}")
+    return away_s
 
 
 def _read_resources(cores: object, memory: object, gpus: object) -> Resources | None:
