@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import itertools
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final
 
 import attrs
+import msgspec
 import orjson
 
 from swarm.client.call_records import convert_record
 from swarm.client.downloads import name_file
-from swarm.content.calls import RESULT_KEY, is_call
+from swarm.content.call_groups import GroupResult, decode_group
+from swarm.content.calls import NUMBER_KEY, RESULT_KEY, is_call
 from swarm.content.manifest import SCHEMA_VIOLATION, ContentRef, Manifest, UrlOutcome, decode_manifest
 from swarm.content.packed_results import convert_packed
 from swarm.content.serialization.records import is_binary
-from swarm.content.task_names import name_result
+from swarm.content.task_names import name_result, read_call_number
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, PeerError
 from swarm.model import DISCARDED, DUPLICATE, Cid, JobId, RefusalCode, Status, TaskId
 from swarm.stored_text import read_original_task
@@ -57,6 +60,7 @@ class Result:
         raw_record: The record of a function call as it is stored, in the JSON or the binary encoding.
         report: The exception, causes and output of a failed call, in the format that ``Pool`` reads.
         worker: The address of the worker that reported a failed call's exception.
+        group: The outcomes of the calls of ``Pool.map`` that share this task. Each record then has its ``call``.
         discarded_losses: The ``losses`` of a page that was discarded, and that therefore has no ``manifest``.
     """
 
@@ -81,6 +85,7 @@ class Result:
     report: str | None = attrs.field(default=None, repr=False)
     worker: str | None = None
     discarded_losses: dict[str, int] = attrs.field(factory=dict)
+    group: GroupResult | None = attrs.field(default=None, repr=False)
 
     @property
     def subject(self) -> str:
@@ -224,20 +229,63 @@ def _find_call_record(view: ResultView, manifest: Manifest) -> ContentRef | None
     return None
 
 
+def split_group(result: Result) -> Iterator[tuple[Result, list[bytes]]]:
+    """Yield each span of a group as the result of its first call, with the records of all of its calls.
+
+    Any other result is yielded unchanged, without records.
+    """
+    if result.group is None or result.manifest is None:
+        yield result, []
+        return
+    number = read_call_number(result.urls, result.meta) or 0
+    attachments = iter(result.manifest.outcomes[0].attachments)
+    for span in result.group.spans:
+        first = Result(task=result.task, urls=(), status=result.status, meta={NUMBER_KEY: number})
+        files = tuple(itertools.islice(attachments, span.files))
+        if (failure := span.failure) is None:
+            outcome = UrlOutcome(url="", attachments=files, undone=span.undone, environment=span.environment)
+            manifest = msgspec.structs.replace(result.manifest, outcomes=(outcome,))
+            yield attrs.evolve(first, cid=result.cid, manifest=manifest), span.records
+        else:
+            fields: dict[str, Any] = {"reason": failure.reason, "detail": failure.detail, "report": failure.report}
+            yield attrs.evolve(first, status=Status.FAILED, worker=result.manifest.worker, **fields), []
+        number += span.size
+
+
+def list_failed_calls(result: Result) -> list[Result]:
+    """Return the failures among the calls of a group."""
+    if result.group is None:
+        return []
+    return [first for first, _ in split_group(result) if first.status is Status.FAILED]
+
+
 def _read_call(result: Callable[..., Result], manifest: Manifest, record: bytes, *, raw: bool) -> Result:
+    group = decode_group(record)
+    stored = result(raw_record=record, group=group)
     if raw:
-        return result(raw_record=record)
-    (outcome,) = manifest.outcomes
+        return stored
+    files: dict[str, Cid] = {}
+    if group is None:
+        return attrs.evolve(stored, records=tuple(_convert_call(manifest, record, files)), files=files)
+    documents = []
+    for first, records in split_group(stored):
+        for number, one in enumerate(records, first.meta[NUMBER_KEY]):
+            documents += [row | {NUMBER_KEY: number} for row in _convert_call(first.manifest or manifest, one, files)]
+    return attrs.evolve(stored, records=tuple(documents), files=files)
+
+
+def _convert_call(manifest: Manifest, record: bytes, files: dict[str, Cid]) -> list[dict[str, Any]]:
+    """Return one call's record as JSON, and add the files that it returns."""
     if is_binary(record):
-        document, files = convert_record(record, outcome.attachments)
+        document, returned = convert_record(record, manifest.outcomes[0].attachments)
         documents = [document]
+        files |= returned
     else:
         documents = _parse_lines(record, f"task {manifest.task}")
-        files = {}
     for document in documents:
         if RESULT_KEY in document:
             document[RESULT_KEY] = convert_packed(document[RESULT_KEY], len(record))
-    return result(raw_record=record, records=tuple(documents), files=files)
+    return documents
 
 
 def _parse_lines(data: bytes, source: str) -> list[dict[str, Any]]:

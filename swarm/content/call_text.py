@@ -81,6 +81,8 @@ def _format_object(value: Any) -> str:
 
 
 def _format_arguments(call: Call) -> str:
+    if call.group is not None:
+        return f"<{call.group.size:,} calls>"
     if isinstance(call.arguments, ContentRef):
         return f"<{format_bytes(call.arguments.size_bytes)} of arguments>"
     if len(call.arguments) > _MAX_PARSED_CHARS:

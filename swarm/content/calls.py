@@ -1,7 +1,8 @@
 """The format of a task that calls a ``@swarm.task`` function.
 
-Each call is one task without URLs. Each function has its own kind, and the task requires the function's version in
-``requires.versions``. The result has one outcome with one record, which ``swarm.content.serialization`` encodes.
+A call, or a ``Group`` of calls, is one task without URLs. Each function has its own kind, and the task requires the
+function's version in ``requires.versions``. The result has one outcome with one record, which
+``swarm.content.serialization`` encodes.
 
 There are two exceptions. A pool's local worker runs any function of its program, under ``LOCAL_KIND``. A worker with
 ``--accept-code`` runs any function whose code comes with the call, under ``CODE_KIND``.
@@ -43,6 +44,8 @@ RESULT_KEY: Final = "result"
 NUMBER_KEY: Final = "call"
 #: Larger arguments are uploaded as an input of the job.
 MAX_INLINE_BYTES: Final = 16 * 1024
+#: The number of calls in one task.
+MAX_GROUP_SIZE: Final = 100_000
 #: Every call repeats its stamps, so larger ones are uploaded once.
 MAX_INLINE_STAMPS_BYTES: Final = 512
 
@@ -90,6 +93,17 @@ class ArgumentPart(msgspec.Struct, frozen=True, omit_defaults=True):
     is_cached: bool = False
 
 
+class Group(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Consecutive calls that share a task (``swarm.content.call_groups``). The task has the first one's number."""
+
+    size: Annotated[int, msgspec.Meta(ge=1, le=MAX_GROUP_SIZE)]
+    #: These apply to each call.
+    timeout_s: Annotated[float, msgspec.Meta(gt=0)]
+    attempts: Annotated[int, msgspec.Meta(ge=1, le=20)]
+    #: An automatic group starts no call after this time. Without it, the group is a chunk, and all of its calls run.
+    limit_s: Annotated[float, msgspec.Meta(gt=0)] | None = None
+
+
 class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The spec of a task that calls a function."""
 
@@ -135,6 +149,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     avoids: tuple[str, ...] = ()
     #: The inputs that the root block of ``arguments`` links to.
     parts: Annotated[tuple[ArgumentPart, ...], msgspec.Meta(max_length=100)] = ()
+    group: Group | None = None
 
     @property
     def entry(self) -> str:

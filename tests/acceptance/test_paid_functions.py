@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import sys
@@ -146,8 +147,22 @@ def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path
     assert sum(count_rewards(root, paid, workers, pool.job, Settle.TASK)) == CALLS
 
 
-@pytest.mark.parametrize("settle", list(Settle))
-def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle: Settle) -> None:
+def test_chunk_earns_one_reward_unless_all_of_its_calls_fail(scene: Scene, paid: Paid) -> None:
+    root = scene.root(*paid.options)
+    workers = start_workers(scene, root, "alice")
+    with Client(root.url, root.operator_key) as client, swarm.Pool(client=client, reward=f"{REWARD}wei") as pool:
+        results = pool.map(square, [*range(9), None, None, None, None, None, None], chunksize=5)
+
+    assert list(itertools.islice(results, 9)) == [number * number for number in range(9)]
+    with pytest.raises(TypeError):
+        next(results)
+    assert pool.job is not None
+    assert Counter(view["status"] for view in root.api.tasks_of(pool.job)) == {"completed": 2, "failed": 1}
+    assert count_rewards(root, paid, workers, pool.job, Settle.TASK) == [2]
+
+
+@pytest.mark.parametrize(("settle", "chunksize"), [(Settle.TASK, 4), (Settle.CHANNEL, 1)])
+def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle: Settle, chunksize: int) -> None:
     root = scene.root(*paid.options)
     workers = start_workers(scene, root, "mallory", **{CHEAT_VARIABLE: "1"})
     workers += start_workers(scene, root, "alice", "bob")
@@ -159,14 +174,14 @@ def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle:
             with swarm.Pool(client=client, labels=[honest.name]) as probe:  # a listed worker may not take calls yet
                 assert probe.submit(square, 2).result(TEST_TIMEOUT_S) == 4
             honest.process.signal(signal.SIGSTOP)
-        results = pool.map(square, range(CALLS), timeout=TEST_TIMEOUT_S)
+        results = pool.map(square, range(CALLS), timeout=TEST_TIMEOUT_S, chunksize=chunksize)
         until(lambda: "result_compared_first" in workers[0].process.log.read_text(), "a wrong result")
         for honest in workers[1:]:
             honest.process.signal(signal.SIGCONT)
         assert list(results) == [number * number for number in range(CALLS)]
 
     assert pool.job is not None
-    assert count_rewards(root, paid, workers, pool.job, settle) == [0, CALLS, CALLS]
+    assert count_rewards(root, paid, workers, pool.job, settle) == [0, CALLS / chunksize, CALLS / chunksize]
 
 
 SENT_PROGRAM = """

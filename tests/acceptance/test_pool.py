@@ -77,7 +77,7 @@ def test_map_stores_one_result_per_call_in_an_ordinary_job(shared):
     with swarm.Pool(client=client) as pool:
         assert list(pool.map(tasks.square, numbers)) == [number**2 for number in numbers]
     job = client.job(pool.job)
-    assert (job.name, job.done, job.counts) == (f"{tasks.__name__}.square", True, {"completed": 202})
+    assert (job.name, job.done, job.counts) == (f"{tasks.__name__}.square", True, {"completed": job.total})
     assert "0 busy, 2 free" in scene.swarm("status")
     rows = [json.loads(line) for line in scene.swarm("results", pool.job).splitlines()]
     assert {row["call"]: row["result"] for row in rows} == {call: number**2 for call, number in enumerate(numbers)}

@@ -13,6 +13,7 @@ from rendezvous.ledger.models.ops import DoneItem
 from rendezvous.store.manifests import load_manifest
 from rendezvous.store.port import RootStore
 from rendezvous.store.records import read_record
+from swarm.content.call_groups import GroupResult, decode_group
 from swarm.content.manifest import decode_manifest
 from swarm.content.serialization import records as binary
 from swarm.content.serialization.nans import normalize_nans
@@ -44,6 +45,25 @@ async def _digest_value(store: RootStore, item: DoneItem) -> str | None:
         record = await read_record(store, item.call_record)
     if record is None:
         return None
+    with contextlib.suppress(MalformedInput):  # such a record equals only its copies
+        if (group := decode_group(record)) is not None:
+            return await _digest_group(group)
+    return await _digest_call(record)
+
+
+async def _digest_group(group: GroupResult) -> str:
+    """Digest each call's value, or the fact that it has failed. Output and tracebacks may differ between workers."""
+    digest = hashlib.sha256()
+    for span in group.spans:
+        if span.failure is not None:
+            digest.update(b"failed ")
+        for record in span.records:
+            digest.update(f"{await _digest_call(record)} ".encode())
+            await asyncio.sleep(0)
+    return digest.hexdigest()
+
+
+async def _digest_call(record: bytes) -> str:
     if binary.is_binary(record):
         record = await asyncio.to_thread(normalize_nans, record)
     if len(record) > MAX_PARSED_BYTES:

@@ -10,10 +10,11 @@ import select
 import socket
 import sys
 import tempfile
+import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
@@ -30,13 +31,14 @@ from swarm.apps.functions.guest import (
     names_temporary_file,
 )
 from swarm.apps.functions.interpreter import NO_DESCRIPTOR
-from swarm.apps.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup
+from swarm.apps.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup, Stretch
 from swarm.apps.functions.modules import import_definitions, import_function
 from swarm.apps.functions.paths import check_path, is_signed
 from swarm.apps.functions.renewal import RENEWABLE_VARIABLE, fork_for_each_job
 from swarm.apps.functions.reporter import Reporter
 from swarm.apps.functions.stamps import ImportObserver
 from swarm.apps.functions.state import stamp_globals
+from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, split_arguments
 from swarm.content.call_reports import Undone
 from swarm.content.dropin_format import RUNNER
 from swarm.content.serialization.classes import find_classes
@@ -44,7 +46,7 @@ from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
 from swarm.errors import ConfigurationError, MalformedInput, UnsupportedValue
 from swarm.executors.tracebacks import describe_exception
-from swarm.system.platform.files import line_buffer_c_stdout
+from swarm.system.platform.files import is_empty_directory, line_buffer_c_stdout
 from swarm.system.platform.processes import kill_group_on_close, lower_priority, set_process_name
 from swarm.system.platform.resources import keep_freed_memory
 from swarm.system.process.frames import encode_frame, read_frame
@@ -52,10 +54,15 @@ from swarm.system.process.frames import encode_frame, read_frame
 if TYPE_CHECKING:
     import asyncio
 
+_Answer = TypeVar("_Answer", Imported, Response)
+_Decode = Callable[[bytes], tuple[list[Any], dict[str, Any]]]
+
 #: A shared worker's functions get about a tenth of a core that its owner's programs also want.
 NICENESS: Final = 10
 #: They flush the buffers that Python does not own.
 _flushers: Final[list[Callable[[], object]]] = []
+#: A function may close or replace the standard streams.
+_OUTPUT_ERRORS: Final = contextlib.suppress(OSError, ValueError, AttributeError)
 _MESSAGES: Final = msgspec.json.Decoder(Setup | Request)
 
 
@@ -114,10 +121,8 @@ def serve(
                 fork_for_each_job(connection.fileno(), get_view(), NICENESS)
             _send(connection, runner.add_stamps(msgspec.structs.replace(imported, pid=os.getpid())))
         else:
-            response, record = runner.run(message, frame[1])
-            _send(connection, runner.add_stamps(runner.add_environment(response, message)), record)
-            del record
-        del frame  # these may be large
+            runner.answer(message, frame[1], functools.partial(_send, connection))
+        del frame  # it may be large
 
 
 def _hide_from_descendants(connection: socket.socket) -> None:
@@ -129,7 +134,7 @@ def _hide_from_descendants(connection: socket.socket) -> None:
 
 def _send(connection: socket.socket, message: Imported | Response, body: bytes = b"") -> None:
     for output in (sys.stdout, sys.stderr):  # this process may end by being killed
-        with contextlib.suppress(OSError, ValueError, AttributeError):  # a function may close or replace them
+        with _OUTPUT_ERRORS:
             output.flush()
     for flush in _flushers:
         flush()
@@ -149,7 +154,7 @@ class _Runner:
         #: Only sent code has one.
         self._guest: Reporter | None = None
 
-    def add_environment(self, response: Response, request: Request) -> Response:
+    def _add_environment(self, response: Response, request: Request) -> Response:
         has_failed = response.reason is not None
         if self._guest is None or (request.is_initializer and not has_failed):
             return response
@@ -164,7 +169,7 @@ class _Runner:
             response = msgspec.structs.replace(response, is_crowded=True)
         return msgspec.structs.replace(response, environment=report)
 
-    def add_stamps(self, message: Imported | Response) -> Imported | Response:
+    def add_stamps(self, message: _Answer) -> _Answer:
         stamps = self._observer and self._observer.take()
         return msgspec.structs.replace(message, stamps=stamps) if stamps else message
 
@@ -196,18 +201,42 @@ class _Runner:
             self._stamps = stamp_globals(Path(os.fsdecode(setup.bundle_path), CODE_DIRECTORY)) | self._stamps
         return {key: self._stamps[key] for key in setup.globals if key in self._stamps}
 
-    def run(self, request: Request, body: bytes) -> tuple[Response, bytes]:
-        """Return the response to a call, and the record of its result."""
+    def answer(self, request: Request, body: bytes, send: Callable[[Response, bytes], None]) -> None:
+        """Run a call, or a stretch of a group's calls, and send each response with the record of its result."""
         codec = Codec(
             classes=self._classes[request.function],
             keeps_tuples=request.keeps_tuples,
             sorts_sets=request.encoding is Encoding.JSON_IF_POSSIBLE,
         )
+        if request.parts:
+            body = _insert_parts(body, request.parts)
+        decode = self._build_decoder(codec, request, body)
+        stretch = request.stretch or Stretch(0, 1, 0.0)
         try:
-            args, kwargs = self._read_arguments(codec, request, body)
+            calls = [body] if request.stretch is None else split_arguments(body, stretch.stop)[stretch.start :]
         except MalformedInput as exc:
-            detail = f"the worker rejects the arguments: {exc}"
-            return Response("bad_spec", make_encodable(detail)), b""
+            send(_reject_arguments(exc), b"")
+            return
+        del body  # it may be large
+        ends_at = time.monotonic() + stretch.limit_s
+        size_bytes = 0
+        calls.reverse()
+        while True:
+            response, record = self._run(codec, request, decode, calls)
+            response = self.add_stamps(self._add_environment(response, request))
+            size_bytes += len(record)
+            has_room = size_bytes < MAX_AUTOMATIC_BYTES and time.monotonic() < ends_at
+            if not (calls and has_room and _is_ordinary(response, request)):
+                send(response, record)
+                return
+            send(Response(environment=response.environment, continues=True), record)
+
+    def _run(self, codec: Codec, request: Request, decode: _Decode, calls: list[bytes]) -> tuple[Response, bytes]:
+        """Remove the last of some calls, and return its response and the record of its result."""
+        try:
+            args, kwargs = decode(calls.pop())
+        except MalformedInput as exc:
+            return _reject_arguments(exc), b""
         self._use_temporary_directory(request.temporary_path)
         if self._observer is not None:
             self._observer.begin_call()
@@ -231,15 +260,13 @@ class _Runner:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
         return Response(files=files, undone=undone), encoded.data
 
-    def _read_arguments(self, codec: Codec, request: Request, body: bytes) -> tuple[list[Any], dict[str, Any]]:
+    def _build_decoder(self, codec: Codec, request: Request, body: bytes) -> _Decode:
         paths = {file: Path(os.fsdecode(path)) for file, path in request.files}
-        if request.parts:
-            body = _insert_parts(body, request.parts)
-        if self._privacy is None:
-            return codec.decode_arguments(body, paths.__getitem__)
-        is_same_user = is_signed(request.function, body, request.signature)
-        check = functools.partial(check_path, privacy=self._privacy, is_same_user=is_same_user)
-        return codec.decode_arguments(body, paths.__getitem__, check)
+        check = None
+        if self._privacy is not None:
+            is_same_user = is_signed(request.function, body, request.signature)
+            check = functools.partial(check_path, privacy=self._privacy, is_same_user=is_same_user)
+        return functools.partial(codec.decode_arguments, locate=paths.__getitem__, check_path=check)
 
     def _use_temporary_directory(self, path: bytes | None) -> None:
         """Point ``tempfile`` and subprocesses to a call's directory, or back to the program's own."""
@@ -263,6 +290,17 @@ class _Runner:
             lacks_module=lacks_module,
             traceback="" if self._privacy is None else make_encodable("".join(traceback.format_exception(error))),
         )
+
+
+def _reject_arguments(error: MalformedInput) -> Response:
+    return Response("bad_spec", make_encodable(f"the worker rejects the arguments: {error}"))
+
+
+def _is_ordinary(response: Response, request: Request) -> bool:
+    """Return whether a call has left the worker nothing to do before the next one."""
+    if response != Response(environment=response.environment):
+        return False
+    return request.temporary_path is None or is_empty_directory(request.temporary_path)
 
 
 def _describe_function(name: str, function: Callable[..., Any]) -> Offered:

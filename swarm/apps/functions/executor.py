@@ -16,7 +16,8 @@ import structlog
 import trio
 
 from swarm.apps.functions.children import MAX_WAIT_S, Children, Needs, import_functions
-from swarm.apps.functions.messages import Offered, Request, Response, Setup
+from swarm.apps.functions.group_run import GroupRun
+from swarm.apps.functions.messages import Offered, Request, Response, Setup, decode_response
 from swarm.apps.functions.presence import get_activity
 from swarm.apps.functions.process import STOP_WAIT_S, ChildDied, ChildProcess
 from swarm.apps.functions.source import UNKNOWN_VERSION
@@ -36,7 +37,6 @@ from swarm.model import Reason
 from swarm.wire import TaskBody
 
 MAX_STAMPS_BYTES: Final = 10_000_000
-_RESPONSES: Final = msgspec.json.Decoder(Response)
 
 log = structlog.get_logger()
 
@@ -52,6 +52,18 @@ class _Prepared:
     call: Call
     request: Request
     body: bytes
+
+
+@attrs.define
+class _GroupJob:
+    """What each child that runs some of a group's calls needs."""
+
+    call: Call
+    tools: Tools
+    needs: Needs
+    inputs: AsyncExitStack
+    prepared: _Prepared | None
+    initializer: _Prepared | None
 
 
 class FunctionExecutor:
@@ -102,15 +114,14 @@ class FunctionExecutor:
             initializer = None
             if call.initializer is not None:
                 initializer = await _prepare(call.initializer, tools, inputs, is_repeated=True)
+            if call.group is not None:
+                job = _GroupJob(call, tools, needs, inputs, prepared, initializer)
+                return await self._run_group(GroupRun(call.group, task), job)
             async with JobCore(), self._children.borrow(needs) as child:
                 on_borrowed(child)
                 started_at = trio.current_time()
                 prepared = prepared or await _prepare(call, tools, inputs)
-                if child.owner != needs.owner:
-                    child.owner = needs.owner
-                    child.calls_left = call.max_calls_per_child or math.inf
-                    await self._initialize(child, initializer, task.max_run_s)
-                await self._load(child, call)
+                await self._set_up(child, call, needs, initializer, task.max_run_s)
                 differences = self._compare(child, call.stamps or {})
                 if not differences:
                     response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
@@ -120,16 +131,7 @@ class FunctionExecutor:
         _check_differences(call, differences, output)
         undone = tuple(sorted(response.undone))
         if response.reason is not None:
-            is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
-            directory = needs.starter and os.path.dirname(needs.starter)
-            report = encode_report(
-                response.error,
-                output,
-                directory=directory,
-                undone=undone,
-                environment=response.environment,
-            )
-            raise TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
+            raise _build_failure(call, needs, response, output)
         return UrlOutcome(
             url="",
             records=await tools.store(record),
@@ -140,6 +142,37 @@ class FunctionExecutor:
             undone=undone,
             environment=response.environment,
         )
+
+    async def _run_group(self, group: GroupRun, job: _GroupJob) -> UrlOutcome:
+        """Run a group's calls. A child that is lost or worn out is replaced for the others."""
+        call = job.call
+        async with JobCore():
+            took_s = 0.0
+            while not group.is_finished:
+                async with self._children.borrow(job.needs) as child:
+                    started_at = trio.current_time()
+                    prepared = job.prepared = job.prepared or await _prepare(call, job.tools, job.inputs)
+                    await self._set_up(child, call, job.needs, job.initializer, group.timeout_s)
+                    _check_differences(call, self._compare(child, call.stamps or {}), "")
+                    while True:
+                        await _run_stretch(child, group, prepared, job)
+                        _check_differences(call, self._compare(child, call.stamps or {}), "")
+                        if group.is_finished or not child.is_running or child.is_crowded:
+                            break
+                    took_s += trio.current_time() - started_at
+                group.note_lost_child()
+        records = await job.tools.store(group.encode())
+        attachments = tuple(group.attachments)
+        return UrlOutcome(url="", records=records, record_count=1, took_s=round(took_s, 6), attachments=attachments)
+
+    async def _set_up(
+        self, child: ChildProcess, call: Call, needs: Needs, initializer: _Prepared | None, timeout_s: float
+    ) -> None:
+        if child.owner != needs.owner:
+            child.owner = needs.owner
+            child.calls_left = call.max_calls_per_child or math.inf
+            await self._initialize(child, initializer, timeout_s)
+        await self._load(child, call)
 
     async def _initialize(self, child: ChildProcess, initializer: _Prepared | None, timeout_s: float) -> None:
         if initializer is None:
@@ -277,6 +310,15 @@ def _check_differences(call: Call, differences: tuple[str, ...], output: str) ->
         raise TaskFailed(Reason.SETUP_FAILED, detail, retryable=call.code is None, report=report)
 
 
+def _build_failure(call: Call, needs: Needs, response: Response, output: str) -> TaskFailed:
+    assert response.reason is not None  # noqa: S101 -- the call has failed
+    is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
+    directory = needs.starter and os.path.dirname(needs.starter)
+    undone = tuple(sorted(response.undone))
+    report = encode_report(response.error, output, directory=directory, undone=undone, environment=response.environment)
+    return TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
+
+
 async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:
     if ref.size_bytes > MAX_STAMPS_BYTES:
         raise TaskFailed(Reason.BAD_SPEC, "the list of the caller's modules is too large")
@@ -322,8 +364,26 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
     return _Prepared(call, request, body)
 
 
+async def _run_stretch(child: ChildProcess, group: GroupRun, prepared: _Prepared, job: _GroupJob) -> None:
+    """Run the next calls of a group, up to one that needs attention."""
+    prepared = attrs.evolve(prepared, request=group.build_request(prepared.request))
+    try:
+        response, record, attachments = await _run_call(child, prepared, group.timeout_s, job.tools, group=group)
+    except TaskFailed as exc:
+        await child.aclose()  # it may still be running the call
+        if child.was_stopped:
+            await trio.sleep(STOP_WAIT_S)
+        group.add_failure(exc)
+    else:
+        if response.reason is None:
+            group.add_result(response, record, attachments)
+        else:
+            group.add_failure(_build_failure(job.call, job.needs, response, ""))
+    group.add_output(child.take_output())
+
+
 async def _run_call(
-    child: ChildProcess, prepared: _Prepared, timeout_s: float, tools: Tools
+    child: ChildProcess, prepared: _Prepared, timeout_s: float, tools: Tools, *, group: GroupRun | None = None
 ) -> tuple[Response, bytes, tuple[ContentRef, ...]]:
     """Run a call, and store the files that it returns before another call can change them."""
     request = prepared.request
@@ -331,7 +391,7 @@ async def _run_call(
     directory = None if is_plain_local else child.prepare_directory()
     if directory is not None:
         request = msgspec.structs.replace(request, temporary_path=os.fsencode(directory))
-    response, record = await _exchange(child, request, prepared.body, timeout_s)
+    response, record = await _exchange(child, request, prepared.body, timeout_s, group=group)
     await child.finish_call(response, tools)
     files = [Path(os.fsdecode(path)) for path in response.files]
     attachments = []
@@ -348,27 +408,39 @@ async def _run_call(
     return response, record, tuple(attachments)
 
 
-async def _exchange(child: ChildProcess, request: Request, body: bytes, timeout_s: float) -> tuple[Response, bytes]:
+async def _exchange(
+    child: ChildProcess, request: Request, body: bytes, timeout_s: float, *, group: GroupRun | None = None
+) -> tuple[Response, bytes]:
+    """Send a request, and return its last response. A group takes the earlier ones, and all of the output."""
+
+    def report_output() -> str:
+        return encode_report(None, child.take_output() if group is None else "")
+
     child.take_output()  # it belongs to no call
+    if request.stretch is not None:
+        child.keep_output(request.stretch.stop)
     try:
         await child.send(await child.share(request), body)
-        if not await child.wait_for_output(timeout_s):
-            detail = f"the call did not finish within {timeout_s:g} s"
-            raise TaskFailed(Reason.RUN_TOO_LONG, detail, retryable=True, report=_report_output(child))
-        head, record = await child.receive()
+        answer = None
+        while answer is None:
+            if not await child.wait_for_output(timeout_s):
+                detail = f"the call did not finish within {timeout_s:g} s"
+                raise TaskFailed(Reason.RUN_TOO_LONG, detail, retryable=True, report=report_output())
+            answer = await (_receive(child) if group is None else group.receive(child))
     except ChildDied:
         await child.aclose()
         detail = f"the function's process {child.describe_exit()}"
-        raise TaskFailed(child.crash_reason, detail, report=_report_output(child)) from None
-    response = _RESPONSES.decode(head)
+        raise TaskFailed(child.crash_reason, detail, report=report_output()) from None
+    response, record = answer
     if response.traceback:
         child.log_traceback(response.traceback)
     child.stamps |= response.stamps
     return response, record
 
 
-def _report_output(child: ChildProcess) -> str:
-    return encode_report(None, child.take_output())
+async def _receive(child: ChildProcess) -> tuple[Response, bytes]:
+    head, record = await child.receive()
+    return decode_response(head), record
 
 
 class JobCore:

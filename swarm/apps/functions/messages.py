@@ -60,6 +60,15 @@ class Imported(msgspec.Struct, frozen=True):
     environment: EnvironmentReport | None = None
 
 
+class Stretch(msgspec.Struct, frozen=True):
+    """The calls of a group that a child may run without another request. Each gets a ``Response``."""
+
+    start: int
+    stop: int
+    #: Only the first call may start after this time.
+    limit_s: float
+
+
 class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True):
     """A call. The frame's body holds its arguments, except for the ``parts`` that are files.
 
@@ -78,6 +87,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
     #: The result is discarded, and a change of the working directory lasts.
     is_initializer: bool = False
     signature: str | None = None
+    #: The arguments are those of a group.
+    stretch: Stretch | None = None
 
 
 class Response(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -100,3 +111,8 @@ class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     changes_path: bytes | None = None
     #: The process should be replaced, because it has too many files, has missed a variable, or has been stopped.
     is_crowded: bool = False
+    #: The child goes on to the next call of its stretch.
+    continues: bool = False
+
+
+decode_response: Final = msgspec.json.Decoder(Response).decode

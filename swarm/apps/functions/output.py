@@ -48,6 +48,8 @@ class Output:
     def __init__(self, environment: Mapping[str, str] | None) -> None:
         #: Gets the unmasked end of the output while a long call runs.
         self.send_tail: Callable[[str], Awaitable[None]] | None = None
+        #: The limit for the next ``take``.
+        self.kept_bytes = MAX_KEPT_BYTES
         self._environment = environment
         self._pipe: int | None = None
         self._end = b""
@@ -73,6 +75,8 @@ class Output:
         self._read()
         end, size_bytes = self._end, self._size_bytes
         self._end, self._size_bytes = b"", 0
+        max_chars = 2 * self.kept_bytes
+        self.kept_bytes = MAX_KEPT_BYTES
         notice = ""
         if len(end) < size_bytes:
             end = end.partition(b"\n")[2]  # the rest of a secret could not be recognised
@@ -81,7 +85,7 @@ class Output:
         text = end.decode(errors="replace").replace("\0", "�")
         if self._environment is not None:
             text = mask_text(text, self._environment)
-        return (notice + text)[:MAX_OUTPUT_CHARS]
+        return (notice + text)[:max_chars]
 
     async def _follow(self, nursery: trio.Nursery) -> None:
         send = self.send_tail
@@ -107,7 +111,7 @@ class Output:
             return True
         if self._environment is not None:
             write_to_log(data)
-        self._end = (self._end + data)[-MAX_KEPT_BYTES:]
+        self._end = (self._end + data)[-self.kept_bytes :]
         self._size_bytes += len(data)
         return bool(data)
 

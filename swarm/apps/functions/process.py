@@ -17,10 +17,11 @@ import trio
 
 from swarm.apps.functions.launchers import Launch
 from swarm.apps.functions.messages import Request, Response, Setup
-from swarm.apps.functions.output import Capture, write_to_log
+from swarm.apps.functions.output import MAX_KEPT_BYTES, PIPE_BYTES, Capture, Output, write_to_log
 from swarm.content.environment import EnvironmentReport
 from swarm.executors.base import Tools
 from swarm.model import Reason
+from swarm.system.platform.files import is_empty_directory
 from swarm.system.platform.processes import SIGNAL_BASE
 from swarm.system.platform.resources import read_resident_bytes
 from swarm.system.process.frames import LENGTHS, encode_frame
@@ -28,6 +29,7 @@ from swarm.system.process.portable import STOP_SIGNALS
 from swarm.system.text.exits import describe_exit
 
 RECEIVE_BYTES: Final = 1024 * 1024
+_PEEK_BYTES: Final = 100_000
 #: A larger frame is assembled in a thread.
 MAX_INLINE_BYTES: Final = 1024 * 1024
 #: After a stop signal has ended a process, the failure is held for this long, in case the worker gets the signal too.
@@ -106,7 +108,7 @@ class ChildProcess:
         """
         is_first = function not in self._functions
         self._functions.add(function)
-        if (directory := self._directory) is None or _is_empty(directory):
+        if (directory := self._directory) is None or is_empty_directory(directory):
             return False
         self._directory = None
         if self._keeps_files:
@@ -156,6 +158,11 @@ class ChildProcess:
         """Return the end of what the process has printed since the last call of this method."""
         return "" if self._output is None else self._output.take()
 
+    def keep_output(self, calls: int) -> None:
+        """Keep enough output for several calls, until it is next taken."""
+        if isinstance(self._output, Output):
+            self._output.kept_bytes = min(calls * MAX_KEPT_BYTES, PIPE_BYTES)
+
     @property
     def is_running(self) -> bool:
         """True until the worker closes or kills the process."""
@@ -200,6 +207,24 @@ class ChildProcess:
             self.kill_reason = "its response was too large"
             raise ChildDied
         return await self._read(head_bytes), await self._read(body_bytes)
+
+    def receive_complete(self) -> list[tuple[bytes, bytes]]:
+        """Return the frames that have arrived whole."""
+        try:
+            data = self._socket.recv(_PEEK_BYTES, socket.MSG_PEEK)
+        except (BlockingIOError, ConnectionError):
+            return []
+        frames = []
+        start = 0
+        while (head_start := start + LENGTHS.size) <= len(data):
+            head_bytes, body_bytes = LENGTHS.unpack_from(data, start)
+            body_start = head_start + head_bytes
+            if body_start + body_bytes > len(data):
+                break
+            start = body_start + body_bytes
+            frames.append((data[head_start:body_start], data[body_start:start]))
+        self._socket.recv(start)
+        return frames
 
     async def _read(self, size_bytes: int) -> bytes:
         chunks: list[bytes] = []
@@ -258,10 +283,3 @@ class ChildProcess:
 def is_stop_code(exit_code: int | None) -> bool:
     """Return whether an exit code stands for one of ``STOP_SIGNALS``, also in the form that shells give it."""
     return any(exit_code in (-number, SIGNAL_BASE + number) for number in STOP_SIGNALS)
-
-
-def _is_empty(directory: Path) -> bool:
-    try:
-        return not os.listdir(directory)
-    except OSError:  # the function has removed it
-        return False

@@ -8,24 +8,12 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-import attrs
-
+from swarm.apps.functions.pace import MIN_GROUP_S, OVERRUN, TASK_S, Pace
 from swarm.apps.programs.calls import Call
 from swarm.apps.programs.lanes.base import Group
 from swarm.apps.programs.pickles.parts import MAX_INLINE_PART_BYTES, MAX_PARTS, MIN_PART_BYTES, Part
 from swarm.content.scalars import MAX_VALUE_BYTES
 
-#: A group may take this much longer than expected, so it gets that much less than an equal share of the waiting calls.
-_OVERRUN: Final = 1.5
-#: Sizes follow the median of this many tasks, which a slow worker or a new process does not move.
-_SAMPLES: Final = 15
-_MAX_CALLS: Final = 4000
-#: A process may idle for a round trip after each task.
-_ROUND_TRIPS_PER_GROUP: Final = 20
-_MIN_GROUP_S: Final = 0.1
-_MAX_GROUP_S: Final = 5.0
-#: A task costs the root and the program about this long, so spreading less work than that gains nothing.
-_TASK_S: Final = 0.015
 #: Without workers, the own lane cuts a chunk only so that a crash loses no more than this.
 _OWN_GROUP_S: Final = 1.0
 #: Each group carries its function again. For each byte of that, it should run for this long.
@@ -34,46 +22,6 @@ _S_PER_BYTE: Final = 1e-7
 _MIN_CHECKED_GROUP_S: Final = 0.5
 #: The check also loads those objects once, and pickles them three times.
 _PASSES_PER_CHECK: Final = 4
-#: A few quick calls say little about the others, so each result adds only this many to a group.
-_GROWTH: Final = 4
-#: Groups stop shrinking at one round trip, or at this many calls if that is less.
-_LAST_CALLS: Final = 8
-
-
-@attrs.define
-class Pace:
-    """The recent duration of one function's calls, and the largest group that its results justify."""
-
-    call_s: float = 0.0
-    last_s: float = 0.0
-    max_calls: int = 1
-    has_only_failed: bool = False
-    _samples: collections.deque[float] = attrs.field(factory=lambda: collections.deque(maxlen=_SAMPLES))
-
-    def record(self, sent: int, ran: int, took_s: float | None) -> None:
-        if took_s:
-            self._samples.append(took_s / ran)
-            self.call_s = sorted(self._samples)[(len(self._samples) - 1) // 2]
-            self.last_s = took_s / ran
-        self.has_only_failed = not self.call_s
-        self.max_calls = 2 * ran if ran < sent else min(_MAX_CALLS, self.max_calls + _GROWTH * ran)
-
-    def choose_size(self, waiting: float, processes: int, round_trip_s: float, idle: int = 0) -> int:
-        """Return the size of the next group. The last ones shrink, so that all processes finish together.
-
-        Args:
-            waiting: The number of calls.
-            processes: The number of the processes that share them.
-            round_trip_s: See ``Lane``.
-            idle: The number of those processes that have no group.
-        """
-        if not self.call_s:
-            return 1
-        if idle > 0 and waiting / idle * self.call_s <= _MIN_GROUP_S + round_trip_s:  # a small map takes one round trip
-            return min(self.max_calls, max(math.ceil(waiting / idle), round(_TASK_S / self.call_s)))
-        group_s = min(_MAX_GROUP_S, max(_MIN_GROUP_S, _ROUND_TRIPS_PER_GROUP * round_trip_s))
-        share = max(waiting / (_OVERRUN * processes), min(_LAST_CALLS, round_trip_s / self.call_s))
-        return max(1, round(min(self.max_calls, group_s / self.call_s, share)))
 
 
 def take_own_group(waiting: collections.deque[Call], pace: Pace, processes: int | None) -> Group:
@@ -95,13 +43,13 @@ def take_own_group(waiting: collections.deque[Call], pace: Pace, processes: int 
         min_s = _S_PER_BYTE * _count_own_bytes(first)
         if first.shared is not None:
             min_s = max(_MIN_CHECKED_GROUP_S, _PASSES_PER_CHECK * min_s)
-        limit_s = max(min_s, _OWN_GROUP_S if processes is None else _MIN_GROUP_S)
+        limit_s = max(min_s, _OWN_GROUP_S if processes is None else MIN_GROUP_S)
         if call_s := max(pace.call_s, pace.last_s):
-            share = math.inf if processes is None else len(waiting) / (_OVERRUN * processes)
-            size = max(min_s / call_s, min(limit_s / call_s, max(share, _TASK_S / call_s)))
-        elif processes is not None and min_s < _MIN_GROUP_S:
+            share = math.inf if processes is None else len(waiting) / (OVERRUN * processes)
+            size = max(min_s / call_s, min(limit_s / call_s, max(share, TASK_S / call_s)))
+        elif processes is not None and min_s < MIN_GROUP_S:
             size = 1
-    return Group(_take_following(waiting, first, size), limit_s and _OVERRUN * limit_s)
+    return Group(_take_following(waiting, first, size), limit_s and OVERRUN * limit_s)
 
 
 def _count_own_bytes(call: Call) -> int:
@@ -155,7 +103,7 @@ def take_group(waiting: collections.deque[Call], pace: Pace, size: int) -> Group
         return Group(calls, None)
     if is_metered:  # the check follows the first call
         return Group(calls, 0.0)
-    return Group(calls, max(_MIN_GROUP_S, min_s, _OVERRUN * min(size, len(calls)) * pace.call_s))
+    return Group(calls, max(min_s, pace.choose_limit_s(min(size, len(calls)))))
 
 
 def take_last_group(waiting: collections.deque[Call]) -> Group:

@@ -17,11 +17,12 @@ from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Final
 
+from swarm.apps.functions.pace import Pace
 from swarm.apps.functions.pool.futures import contain_callback_errors
 from swarm.apps.programs import sharing
 from swarm.apps.programs.calls import Call, add_cause
 from swarm.apps.programs.counts import MapCount, Work
-from swarm.apps.programs.groups import Pace, can_join, can_start_elsewhere, take_group, take_last_group, take_own_group
+from swarm.apps.programs.groups import can_join, can_start_elsewhere, take_group, take_last_group, take_own_group
 from swarm.apps.programs.lanes.base import Finish, Group, Lane, Outcome, Reader
 from swarm.apps.programs.reasons import NeedsThisMachine
 

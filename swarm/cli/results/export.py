@@ -41,6 +41,7 @@ from swarm.cli.results.archives import (
 )
 from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
 from swarm.cli.results.verdicts import print_report, print_verdict
+from swarm.client.results import split_group
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
 from swarm.model import DISCARDED, Status
@@ -281,9 +282,12 @@ def _handle_result(client: Client, builder: ReportBuilder, bodies: str | None, r
 def _count_gap(builder: ReportBuilder, result: Result) -> None:
     from swarm.apps.functions.pool.sent_code import SentRoute  # only jobs of calls need the pools
 
-    if error := SentRoute(name="function", is_task=False, job=builder.job.id).find_gap_error(result):
-        cause = str(error).partition("function()")[2]
-        builder.count(catalog.CALLS_WITH_GAPS, " ".join([f"{result.subject}, which", *cause.split()]))
+    route = SentRoute(name="function", is_task=False, job=builder.job.id)
+    for first, records in split_group(result):
+        if first.manifest is not None and (error := route.find_gap_error(first)):
+            cause = str(error).partition("function()")[2]
+            example = " ".join([f"{first.subject}, which", *cause.split()])
+            builder.count(catalog.CALLS_WITH_GAPS, example, len(records) or 1)
 
 
 def _print_rows(

@@ -35,6 +35,8 @@ _PREFIX: Final = struct.Struct(">cBII")
 #: MessagePack's header of an array with a 32-bit length.
 _ARRAY_HEADER: Final = struct.Struct(">BI")
 _ARRAY_32: Final = 0xDD
+#: The header of a short string is this plus its length.
+_SHORT_STRING: Final = 0xA0
 #: The last node, the list of arguments, and a leaf such as bytes are nodes too.
 _MAX_NODE_DEPTH: Final = MAX_DEPTH + 3
 NO_BUFFER: Final = memoryview(b"")
@@ -140,6 +142,15 @@ def split_record(record: bytes) -> tuple[memoryview, memoryview]:
         raise ValueError("the record does not have its declared size")
     body = memoryview(record)[_PREFIX.size :]
     return body[:head_bytes], body[head_bytes:]
+
+
+def read_first_tag(record: bytes) -> str | None:
+    """Return the tag of a binary record's first node, without parsing the rest. Other content has none."""
+    start = _PREFIX.size + _ARRAY_HEADER.size + 1  # after the header of the node's own array
+    if not record.startswith(MARKER) or len(record) <= start:
+        return None
+    length = record[start] - _SHORT_STRING
+    return record[start + 1 : start + 1 + max(length, 0)].decode(errors="replace")
 
 
 def locate_buffers(start: bytes) -> range:

@@ -236,3 +236,11 @@ def _open_c_stdout() -> tuple[Any, Any]:
         return libc, ctypes.c_void_p.in_dll(libc, "__stdoutp" if sys.platform == "darwin" else "stdout")
     except (ImportError, OSError, ValueError):  # this Python is static, or was built without libffi
         return None, None
+
+
+def is_empty_directory(path: bytes | os.PathLike[str]) -> bool:
+    """Return whether a directory exists, and has no entries."""
+    try:
+        return not os.listdir(path)
+    except OSError:
+        return False

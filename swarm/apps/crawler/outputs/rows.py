@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from swarm.apps.crawler.outputs.columns import columns_of, merge_columns
-from swarm.client.results import Result, describe_rendering
+from swarm.client.results import Result, describe_rendering, list_failed_calls
 from swarm.content.manifest import UrlOutcome
 from swarm.content.task_names import get_naming
 
@@ -26,6 +26,8 @@ def rows_of(result: Result) -> Iterator[dict[str, Any]]:
     for row in _result_rows(result, meta):
         for columns in input_rows or ({},):
             yield merge_columns(row, columns)
+    for failed in list_failed_calls(result):
+        yield from rows_of(failed)
 
 
 def _identify(result: Result, meta: dict[str, Any]) -> dict[str, Any]:

@@ -29,7 +29,7 @@ from swarm.apps.crawler.reports.status import DEFAULT_MAX_PAGES, list_status_fin
 from swarm.apps.crawler.reports.templates import Templates, drop_repeated_note
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.client.joins import ERROR
-from swarm.client.results import WARNING, describe_rendering
+from swarm.client.results import WARNING, describe_rendering, list_failed_calls
 from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.errors import SwarmError
@@ -163,6 +163,8 @@ class ReportBuilder:
         failures = []
         if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
             failures.append(PageFailure.read(result.subject, result.reason or result.status, result.detail))
+        for call in list_failed_calls(result):
+            failures.append(PageFailure.read(call.subject, call.reason or call.status, call.detail))
         for page in result.manifest.outcomes if result.manifest else ():
             self._totals.is_start_skipped |= page.is_skipped
             if page.reason is not None:

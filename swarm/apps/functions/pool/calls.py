@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import functools
 import inspect
-import itertools
 import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
@@ -16,11 +16,15 @@ from swarm.apps.functions.definitions import Definition, define_plain, get_defin
 from swarm.apps.functions.pool.futures import CallFuture
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.routes import Route
+from swarm.client.results import Result
+from swarm.content.call_groups import join_arguments
 from swarm.content.call_values import InputFile
 from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.scalars import MAX_VALUE_BYTES
 from swarm.content.serialization.codec import Encoded
 from swarm.errors import ConfigurationError, UnsupportedValue
 from swarm.model import TaskId
+from swarm.system.text.sizes import format_bytes
 from swarm.wire import MAX_TASK_BYTES
 
 #: Every task repeats the initializer, so larger arguments of it are uploaded once.
@@ -40,6 +44,11 @@ class Draft:
     max_calls_per_child: int | None = None
     summary: str | None = None
     avoids: tuple[str, ...] = ()
+    #: These are set for a ``Group``.
+    size: int | None = None
+    limit_s: float | None = None
+    #: The attempts that the call has used in a group.
+    failed_attempts: int = 0
 
     def estimate_task_bytes(self, max_inline_bytes: int = MAX_INLINE_BYTES) -> int:
         """Return the most that the call's task takes. Escaping can double the size of its arguments."""
@@ -61,6 +70,7 @@ class PendingCall:
         replaced: Its earlier tasks, if it has been repeated.
         withdrawn: A task that the pool has cancelled, in order to repeat it.
         on_stored: Called with each of its tasks, once the root has accepted that.
+        deliver: Finishes its future, instead of its route.
     """
 
     number: int
@@ -72,6 +82,25 @@ class PendingCall:
     replaced: tuple[TaskId, ...] = ()
     withdrawn: TaskId | None = None
     on_stored: Callable[[TaskId], None] | None = None
+    deliver: Callable[[PendingCall, Result], None] | None = None
+
+
+def join_drafts(draft: Draft, arguments: Sequence[Encoded]) -> Draft:
+    """Return a copy of a draft for the arguments of one call, or for those of a group."""
+    if len(arguments) == 1:
+        return attrs.evolve(draft, arguments=arguments[0])
+    if sum(len(one.data) for one in arguments) > MAX_VALUE_BYTES // 2:
+        raise UnsupportedValue(
+            f"the arguments of a chunk of {draft.definition.name}() exceed {format_bytes(MAX_VALUE_BYTES // 2)}",
+            hint="use a smaller chunksize, or pass a shared input with pool.put(path)",
+        )
+    joined = Encoded(
+        data=join_arguments([one.data for one in arguments]),
+        is_binary=True,
+        inputs=tuple(dict.fromkeys(file for one in arguments for file in one.inputs)),
+        paths=next((one.paths for one in arguments if one.paths), ()),
+    )
+    return attrs.evolve(draft, arguments=joined, size=len(arguments))
 
 
 def unwrap_call(
@@ -91,7 +120,8 @@ class CallBuilder:
     def __init__(self, open_route: Callable[[Definition], Route], *, is_spot_checked: bool) -> None:
         self._open_route: Final = open_route
         self._is_checked: Final = is_spot_checked
-        self._numbers: Final = itertools.count()
+        self._lock: Final = threading.Lock()
+        self._next_number = 0
         self._files: Final[set[InputFile]] = set()
         #: By the identity of a function, which its definition keeps alive.
         self._known: Final[dict[int, tuple[Definition, Route]]] = {}
@@ -128,15 +158,24 @@ class CallBuilder:
                 hint="if equal arguments always give equal results, use @swarm.task(deterministic=True)",
             )
 
-    def build(self, draft: Draft) -> PendingCall:
-        """Give a call its number and its future."""
+    def reserve_numbers(self, count: int) -> int:
+        """Return the first of some consecutive numbers for calls."""
+        with self._lock:
+            self._next_number += count
+            return self._next_number - count
+
+    def build(self, draft: Draft, number: int | None = None) -> PendingCall:
+        """Give a call its future, and its number unless it has one."""
         if draft.arguments.inputs and draft.estimate_task_bytes() > MAX_TASK_BYTES:
             raise UnsupportedValue(
                 f"{len(draft.arguments.inputs)} files are too many for one call of {draft.definition.name}()",
                 hint="put them in one directory, and upload that",
             )
-        future: CallFuture[Any] = CallFuture(self._report_unread)
-        return PendingCall(next(self._numbers), draft.definition, draft.route, draft, future)
+        number = self.reserve_numbers(1) if number is None else number
+        return PendingCall(number, draft.definition, draft.route, draft, self.create_future())
+
+    def create_future(self) -> CallFuture[Any]:
+        return CallFuture(self._report_unread)
 
     def _report_unread(self, error: BaseException) -> None:
         if not self._has_reported_unread:

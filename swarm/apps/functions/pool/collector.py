@@ -9,7 +9,7 @@ import tempfile
 import threading
 import time
 import weakref
-from collections.abc import Callable, Container, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -19,7 +19,7 @@ import attrs
 import msgspec
 
 from swarm.apps.functions.definitions import define_plain, get_definition
-from swarm.apps.functions.pool.futures import CallFuture, assign_id, fail, mark_running
+from swarm.apps.functions.pool.futures import CallFuture, assign_id, fail, mark_running, succeed
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.routes import Route
 from swarm.apps.functions.pool.sent_code import SentRoute
@@ -29,7 +29,7 @@ from swarm.content.calls import Call, is_call
 from swarm.content.locations import name_module
 from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
-from swarm.model import JobId, TaskId
+from swarm.model import Cid, JobId, TaskId
 from swarm.system.net.backoff import backoff
 from swarm.system.net.interruption import ThreadGroup
 from swarm.wire import JobView, TaskView
@@ -43,6 +43,7 @@ F = TypeVar("F", bound=CallFuture[Any])
 MIN_POLL_INTERVAL_S: Final = 0.05
 MAX_POLL_INTERVAL_S: Final = 1.0
 _ABANDONED: Final = "the program that ran this call on the local swarm has ended; run that program again"
+_LEFT: Final = "the call's group ended before this call, and its program had not sent it again"
 #: The results of an attached job beyond this size wait in a temporary file.
 MAX_ATTACHED_BYTES: Final = 128_000_000
 _IMMUTABLE_TYPES: Final = (bytes, str, int, float)
@@ -95,6 +96,31 @@ class _AttachedFuture(CallFuture[Any]):
                 self._result = value
                 self._load = None
             return value
+
+
+@attrs.define
+class _AttachedTask:
+    """The futures of a task's calls, by their position in it."""
+
+    route: Route
+    is_group: bool
+    futures: dict[int, _AttachedFuture] = attrs.field(factory=dict)
+
+    def deliver(self, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
+        if not self.is_group or result.group is None:
+            for future in self.futures.values():
+                self.route.deliver(attrs.evolve(result, raw_record=None) if self.is_group else result, future, stream)
+            return
+        outcomes = self.route.read_group(result, CallFuture, stream)
+        for position, future in self.futures.items():
+            if position >= len(outcomes):
+                fail(future, SwarmError(_LEFT))
+            elif not isinstance(outcome := outcomes[position], CallFuture):
+                succeed(future, outcome)
+            elif (error := outcome.exception()) is None:
+                succeed(future, outcome.result())
+            else:
+                fail(future, error)
 
 
 class _PolledFuture(CallFuture[Any]):
@@ -151,18 +177,15 @@ class Collector:
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         status = client.job(job)  # read first, because the job may get its last calls during the listing
+        waiting: dict[TaskId, _AttachedTask] = {}
         routes: dict[str, Route] = {}
-        calls: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Route]] = {}
-        for view in client.tasks(job=job):
-            call = _read_call(view)
+        futures: list[CallFuture[Any]] = []
+        for number, task, call in _list_calls(client.tasks(job=job)):
             if call.function not in routes:
-                routes[call.function] = _find_route(call, view.job, self._swarm)
-            key = (call.number, call.function, call.arguments)
-            if key not in calls or calls[key][0] < view.id:  # a call that was repeated has several tasks
-                calls[key] = (view.id, routes[call.function])
-        ordered = (calls[key] for key in sorted(calls, key=lambda key: key[0]))
-        waiting = {task: (_bind(_AttachedFuture(), task), route) for task, route in ordered}
-        futures: list[CallFuture[Any]] = [future for future, _ in waiting.values()]
+                routes[call.function] = _find_route(call, job, self._swarm)
+            attached = waiting.setdefault(task, _AttachedTask(routes[call.function], is_group=call.group is not None))
+            future = attached.futures[number - call.number] = _bind(_AttachedFuture(), task)
+            futures.append(future)
         _warn_if_partial(status, len(futures))
         if waiting:
             results = self._iter_results(client, job, waiting)
@@ -195,6 +218,9 @@ class Collector:
             client = self._connect()
             view = client.task(task)
             call = _read_call(view)
+            if call.group is not None:
+                hint = f"to collect them, use pool.attach({view.job!r})"
+                raise ConfigurationError(f"task {task} is a group of {call.group.size:,} calls", hint=hint)
             if (result := client.result(view, raw=True)) is not None:
                 _find_route(call, view.job, self._swarm).deliver(result, future, self._swarm.stream)
             elif self._is_abandoned(client, view.job) and client.task(task).status == view.status:
@@ -226,24 +252,25 @@ class Collector:
             yield from filter(None, (client.result(view, raw=True) for view in views))
             raise SwarmError(_ABANDONED)
 
-    def _receive(self, results: Iterator[Result], waiting: dict[TaskId, tuple[_AttachedFuture, Route]]) -> None:
+    def _receive(self, results: Iterator[Result], waiting: dict[TaskId, _AttachedTask]) -> None:
         spool = _Spool()
         total_bytes = 0
         try:
             for result in results:
                 if result.task in waiting:
-                    future, route = waiting[result.task]
+                    attached = waiting[result.task]
                     total_bytes += len(result.raw_record or b"")
                     has_files = result.manifest and any(outcome.attachments for outcome in result.manifest.outcomes)
                     if total_bytes > MAX_ATTACHED_BYTES and not has_files:
-                        future.spool = spool
-                    route.deliver(result, future, self._swarm.stream)
+                        for future in attached.futures.values():
+                            future.spool = spool
+                    attached.deliver(result, self._swarm.stream)
                     del waiting[result.task]
                 if not waiting:
                     return
             raise SwarmError("the call's job has ended without its result")
         except BaseException as exc:  # noqa: BLE001 -- no future may be left waiting
-            _fail_all([future for future, _ in waiting.values()], exc)
+            _fail_all([future for attached in waiting.values() for future in attached.futures.values()], exc)
 
 
 def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -> None:
@@ -263,6 +290,22 @@ def _bind(future: F, task: TaskId) -> F:
     assign_id(future, task)
     mark_running(future)  # several readers may share it, so none of them can cancel it
     return future
+
+
+def _list_calls(views: Iterable[TaskView]) -> list[tuple[int, TaskId, Call]]:
+    """Return the number, the latest task and the spec of each call, in order. A repeated call has several tasks."""
+    singles: dict[tuple[int, str, str | ContentRef], tuple[TaskId, Call]] = {}
+    grouped: dict[int, tuple[TaskId, Call]] = {}
+    for view in sorted(views, key=lambda view: view.id):
+        call = _read_call(view)
+        if call.group is None:
+            singles[call.number, call.function, call.arguments] = view.id, call
+            grouped.pop(call.number, None)
+        else:
+            grouped |= dict.fromkeys(range(call.number, call.number + call.group.size), (view.id, call))
+    calls = [(call.number, task, call) for task, call in singles.values()]
+    calls += ((number, task, call) for number, (task, call) in grouped.items())
+    return sorted(calls, key=lambda entry: entry[0])
 
 
 def _read_call(view: TaskView) -> Call:

@@ -17,11 +17,12 @@ from concurrent.futures.process import BrokenProcessPool
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from swarm.apps.functions.pool.calls import Draft, PendingCall
-from swarm.apps.functions.pool.futures import assign_id, fail, force_cancel, mark_running
+from swarm.apps.functions.pool.futures import CallFuture, assign_id, fail, force_cancel, mark_running
 from swarm.apps.functions.pool.log import POOL_LOG
+from swarm.apps.functions.pool.routes import Route
 from swarm.apps.functions.pool.swarms import Session, SharedSwarm
 from swarm.apps.functions.pool.uploads import Blocks
 from swarm.client.results import Result
@@ -32,7 +33,7 @@ from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Status
 from swarm.system.net.interruption import ThreadGroup
 from swarm.system.process.idle import close_idle
-from swarm.wire import MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
+from swarm.wire import MAX_INT, MAX_SUBMISSION_BYTES, MAX_TASK_BYTES, MAX_TASKS_PER_SUBMISSION, NewTask
 
 #: A batch fits in one request, so the root accepts or rejects it as a whole.
 MAX_BATCH_BYTES: Final = MAX_SUBMISSION_BYTES // 2
@@ -48,6 +49,17 @@ CLOSE_TIMEOUT_S: Final = 5.0
 _running: Final[set[Dispatcher]] = set()
 #: The parent's dispatchers in a fork. Finalising one would release the parent's resources.
 _inherited: Final[list[Dispatcher]] = []
+
+
+class Backlog(Protocol):
+    """Calls that do not have their final tasks yet. ``swarm.apps.functions.pool.feed`` describes the members."""
+
+    @property
+    def future(self) -> CallFuture[None]: ...
+
+    def poll(self) -> None: ...
+
+    def detach(self) -> None: ...
 
 
 class Dispatcher:
@@ -73,6 +85,7 @@ class Dispatcher:
         self._pending: Final[dict[int, PendingCall]] = {}
         self._unsent: Final[deque[PendingCall]] = deque()
         self._cancelled: Final[deque[PendingCall]] = deque()
+        self._backlogs: Final[set[Backlog]] = set()
         #: The unsent calls that no worker could run, and the time at which they are next tried.
         self._postponed: Final[list[PendingCall]] = []
         self._retry_at = 0.0
@@ -84,6 +97,7 @@ class Dispatcher:
         self._is_closed = False
         self._is_detaching = False
         self._is_stopping = False
+        self._is_graceful = False
         self._error: BaseException | None = None
         self._rejection: Exception | None = None
         self._stopped: Final = threading.Event()
@@ -105,18 +119,47 @@ class Dispatcher:
             call: The call.
             wait_s: The time after which ``TimeoutError`` is raised. With 0, the call is queued in any case.
         """
-        call.future.add_done_callback(partial(self._on_done, call.number))
         with self._changed:
             if wait_s != 0 and not self._changed.wait_for(self._has_room, wait_s):
                 raise TimeoutError
             self.check_open()
-            self._pending[call.number] = call
-            self._unsent.append(call)
-            self._unsent_bytes += _measure(call)
-            if self._swarm.protected_calls:
-                self._unprotected.append(call.number)
-                self._protect_oldest()
-            self._changed.notify_all()
+            self._queue(call)
+
+    def hold(self, backlog: Backlog) -> None:
+        """Keep the job open for a backlog, until it is released."""
+        with self._changed:
+            self.check_open()
+            self._backlogs.add(backlog)
+
+    def release(self, backlog: Backlog) -> None:
+        with self._changed:
+            self._backlogs.discard(backlog)
+            if self._is_finished():
+                self._changed.notify_all()
+
+    def add_held(self, call: PendingCall) -> None:
+        """Queue a call of a backlog, even if the pool has been closed."""
+        with self._changed:
+            if not self._is_stopping:
+                self._queue(call)
+                return
+        self._end(call.future)
+
+    def count_processes(self, route: Route) -> int:
+        """Return the number of processes that could run a route's calls at once."""
+        session = self.connected.result()
+        support = session.run.client.kind_support(route.kind, labels=session.tasks.list_labels(route))
+        return min(sum(support.cores), self._swarm.max_processes or MAX_INT)
+
+    def _queue(self, call: PendingCall) -> None:
+        call.future.add_done_callback(partial(self._on_done, call.number))
+        self._pending[call.number] = call
+        self._unsent.append(call)
+        self._unsent_bytes += _measure(call)
+        if self._swarm.protected_calls:
+            self._unprotected.append(call.number)
+            self._protect_oldest()
+        self._changed.notify_all()
 
     def upload(self, source: Path, deadline: float | None) -> ContentRef:
         """Upload an input of the job, or raise ``TimeoutError``."""
@@ -150,6 +193,8 @@ class Dispatcher:
         with self._changed:
             self._is_detaching = True
         self.close()
+        for backlog in self._list_backlogs():
+            backlog.detach()
         self.wait()
         if self._error is not None:
             raise _describe_break(self._error)
@@ -178,6 +223,8 @@ class Dispatcher:
         """Cancel the calls that do not count as running. If that is all of them, stop."""
         if not self._swarm.protected_calls:
             self.abort()
+        for backlog in self._list_backlogs():
+            backlog.future.cancel()
         for call in reversed(self._list_pending()):
             call.future.cancel()
 
@@ -244,31 +291,36 @@ class Dispatcher:
             if self._is_stopping:
                 return
             self._callback_threads.add(threading.current_thread())
-            is_graceful = error is None and self._is_finished()
+            self._is_graceful = error is None and self._is_finished()
             self._is_stopping = True
             self._is_closed = True
             self._error = error
-            calls = list(self._pending.values())
+            futures: list[CallFuture[Any]] = [backlog.future for backlog in self._backlogs]
+            futures += (call.future for call in self._pending.values())
             self._changed.notify_all()
         with ExitStack() as cleanup:
             cleanup.callback(self._stopped.set)
             cleanup.callback(_running.discard, self)
             cleanup.callback(self._threads.stop)
             steps: list[Callable[[], object]] = [
-                partial(self._swarm.stop_processes, is_graceful=is_graceful),
+                partial(self._swarm.stop_processes, is_graceful=self._is_graceful),
                 self._resources.close,
             ]
             # Cancelling the job kills its running calls, but plain functions get to run their finally blocks first.
             for step in reversed(steps) if self._swarm.protected_calls else steps:
                 cleanup.callback(step)
-            for call in calls:
-                if error is not None:
-                    fail(call.future, _describe_break(error))
-                elif is_graceful:
-                    hint = "use pool.get_future(future.id) or pool.attach(JOB)"
-                    fail(call.future, SwarmError("the pool has detached from this call", hint=hint), is_reported=False)
-                else:
-                    force_cancel(call.future)
+            for future in futures:
+                self._end(future)
+
+    def _end(self, future: CallFuture[Any]) -> None:
+        """Finish a future of a dispatcher that has stopped."""
+        if self._error is not None:
+            fail(future, _describe_break(self._error))
+        elif self._is_graceful:
+            hint = "use pool.get_future(future.id) or pool.attach(JOB)"
+            fail(future, SwarmError("the pool has detached from this call", hint=hint), is_reported=False)
+        else:
+            force_cancel(future)
 
     def _on_done(self, number: int, future: Future[Any]) -> None:
         if not future.cancelled():
@@ -281,8 +333,9 @@ class Dispatcher:
 
     def _forget(self, call: PendingCall) -> None:
         with self._changed:
-            self._pending.pop(call.number, None)
-            self._protected.discard(call.number)
+            if self._pending.get(call.number) is call:  # a group's first call may have another task by now
+                del self._pending[call.number]
+                self._protected.discard(call.number)
             self._protect_oldest()
             if self._is_finished():
                 self._changed.notify_all()
@@ -362,6 +415,8 @@ class Dispatcher:
         return bool(self._unsent or self._cancelled or self._is_stopping or self._is_finished())
 
     def _is_finished(self) -> bool:
+        if self._backlogs:
+            return False
         if self._is_detaching and not (self._unsent or self._unsent_bytes or self._cancelled):
             return True
         return self._is_closed and not self._pending
@@ -369,6 +424,10 @@ class Dispatcher:
     def _list_pending(self) -> list[PendingCall]:
         with self._changed:
             return list(self._pending.values())
+
+    def _list_backlogs(self) -> list[Backlog]:
+        with self._changed:
+            return list(self._backlogs)
 
     def _take_batch(self) -> list[PendingCall]:
         batch: list[PendingCall] = []
@@ -453,7 +512,10 @@ class Dispatcher:
         if result.reason in call.route.fatal_reasons:
             raise call.route.read_failure(result)
         session.watcher.check_result(result)
-        call.route.deliver(result, call.future, self._swarm.stream)
+        if call.deliver is None:
+            call.route.deliver(result, call.future, self._swarm.stream)
+        else:
+            call.deliver(call, result)
         if not call.future.cancelled():
             self._forget(call)
 
@@ -462,6 +524,8 @@ class Dispatcher:
             self._threads.stopped.sleep(CHECK_INTERVAL_S)
             self._swarm.poll()
             self.on_poll()
+            for backlog in self._list_backlogs():
+                backlog.poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
                 session.router.withdraw_outdated(self._list_pending())

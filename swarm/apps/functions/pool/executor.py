@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import operator
 import os
 import sys
@@ -10,7 +9,7 @@ import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Executor, Future, wait
+from concurrent.futures import Executor, wait
 from functools import partial, wraps
 from multiprocessing.context import BaseContext
 from pathlib import Path
@@ -18,11 +17,12 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
 from swarm.apps.functions.definitions import define_plain, get_definition
-from swarm.apps.functions.pool.calls import CallBuilder, unwrap_call
+from swarm.apps.functions.pool.calls import CallBuilder, Draft, unwrap_call
 from swarm.apps.functions.pool.collector import Collector
 from swarm.apps.functions.pool.dispatcher import Dispatcher
+from swarm.apps.functions.pool.feed import Feed
 from swarm.apps.functions.pool.futures import CallFuture
-from swarm.apps.functions.pool.mapping import start_map
+from swarm.apps.functions.pool.mapping import Grouping, Mapping
 from swarm.apps.functions.pool.notices import Notices
 from swarm.apps.functions.pool.processes import Processes, close_in_process
 from swarm.apps.functions.pool.swarms import (
@@ -33,9 +33,10 @@ from swarm.apps.functions.pool.swarms import (
     get_connections,
     open_session,
 )
-from swarm.apps.functions.pool.waiting import FIRST_RESPONSE_S, limit_wait, run_before
+from swarm.apps.functions.pool.waiting import FIRST_RESPONSE_S, limit_wait
 from swarm.client.jobs.job_options import JobOptions
 from swarm.content.call_values import InputFile
+from swarm.content.calls import MAX_GROUP_SIZE
 from swarm.content.locations import name_module
 from swarm.errors import ConfigurationError, TaskError
 from swarm.model import JobId, Settle, TaskId
@@ -71,7 +72,7 @@ def _explain_other_parameters(init: Callable[P, None]) -> Callable[P, None]:
 
 
 class Pool(Executor):
-    """A replacement for ``ProcessPoolExecutor`` that runs functions on the swarm. Each call is a task in one job.
+    """A replacement for ``ProcessPoolExecutor`` that runs functions on the swarm. Its calls form one job.
 
     It runs any function at the top level of a module. It uses the swarm that you are logged in to, or else starts the
     local swarm. Other machines either accept the function's code, or must have it as a ``@swarm.task`` function. The
@@ -200,16 +201,9 @@ class Pool(Executor):
             concurrent.futures.BrokenExecutor: The pool has lost its swarm.
             RuntimeError: The pool has been shut down.
         """
-        swarm, calls = self._choose_swarm()
+        _, calls = self._choose_swarm()
         draft = calls.draft(fn, args, kwargs)
-        calls.check_comparable(draft.definition)
-        with self._lock:
-            self._check_open()
-            swarm.prepare(draft, calls)
-            dispatcher, is_new = self._start(swarm, draft.definition.name)
-        if is_new:
-            self._wait_for_connection(dispatcher, limit_wait(swarm.first_response_s))
-        dispatcher.check_allowed(draft)
+        dispatcher = self._prepare(draft)
         call = calls.build(draft)
         dispatcher.add(call, wait_s=limit_wait(None))
         return call.future
@@ -231,7 +225,8 @@ class Pool(Executor):
             fn: The function. It gets one argument from each iterable.
             iterables: The arguments. Without ``buffersize``, they are all submitted immediately.
             timeout: The number of seconds from now after which waiting for a result raises ``TimeoutError``.
-            chunksize: Ignored, because the pool sends calls in batches by itself.
+            chunksize: The number of calls in each task, which earns one reward. By default, short calls share tasks,
+                unless they are paid or spot-checked.
             buffersize: The maximum number of submitted calls whose results have not been yielded.
             progress: Show a progress bar on standard error.
         """
@@ -241,14 +236,15 @@ class Pool(Executor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or greater than 0")
-        function, _, _ = unwrap_call(fn, (), {})
-        if chunksize < 1 and get_definition(function) is None:  # it is ignored for a task function
+        if operator.index(chunksize) < 1:
             raise ValueError("chunksize must be >= 1.")
+        if chunksize > MAX_GROUP_SIZE and self._options.reward_wei:
+            raise ValueError(f"chunksize can be at most {MAX_GROUP_SIZE:,} for paid calls")
+        title = getattr(unwrap_call(fn, (), {})[0], "__name__", "calls") if progress else None
         deadline = None if timeout is None else time.monotonic() + timeout
-        submit = partial(run_before, deadline, self.submit, fn)
-        submissions: Iterator[Future[T]] = itertools.starmap(submit, zip(*iterables, strict=False))
-        title = getattr(function, "__name__", "calls") if progress else None
-        return start_map(submissions, buffersize=buffersize, deadline=deadline, title=title)
+        drafts = self._draft_all(fn, zip(*iterables, strict=False))
+        open_feed = partial(self._open_feed, min(chunksize, buffersize or chunksize, MAX_GROUP_SIZE))
+        return Mapping(drafts, open_feed, deadline=deadline, title=title).start(buffersize)
 
     def put(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> InputFile:
         """Upload a file or a directory, and return a handle that can be passed to any number of this pool's calls.
@@ -364,6 +360,39 @@ class Pool(Executor):
         if (has_given_up or is_interrupted) and (dispatcher := self._close()) is not None:
             dispatcher.abort()
         self.shutdown()
+
+    def _prepare(self, draft: Draft) -> Dispatcher:
+        """Complete a call's draft, and return the dispatcher that accepts it."""
+        swarm, calls = self._choose_swarm()
+        calls.check_comparable(draft.definition)
+        with self._lock:
+            self._check_open()
+            swarm.prepare(draft, calls)
+            dispatcher, is_new = self._start(swarm, draft.definition.name)
+        if is_new:
+            self._wait_for_connection(dispatcher, limit_wait(swarm.first_response_s))
+        dispatcher.check_allowed(draft)
+        return dispatcher
+
+    def _draft_all(self, fn: Callable[..., object], arguments: Iterable[tuple[Any, ...]]) -> Iterator[Draft]:
+        calls = None
+        for args in arguments:
+            calls = calls or self._choose_swarm()[1]
+            draft = calls.draft(fn, args, {})
+            if draft.arguments.paths:  # the swarm may have to warn of them
+                self._prepare(draft)
+            yield draft
+
+    def _open_feed(self, chunksize: int, draft: Draft, on_finished: Callable[[int], object]) -> tuple[Feed, Grouping]:
+        dispatcher = self._prepare(draft)
+        swarm, calls = self._choose_swarm()
+        is_paid = self._options.reward_wei > 0
+        is_alone = draft.definition.checkpoint  # a checkpoint belongs to one task
+        # Automatic groups overtake each other, and do not count the calls of a process.
+        is_free = swarm.max_processes != 1 and self._processes.max_calls_per_child is None
+        is_automatic = chunksize == 1 and is_free and not (is_alone or is_paid or self._options.is_spot_checked)
+        grouping = Grouping(chunksize=1 if is_alone else chunksize, is_automatic=is_automatic, is_paid=is_paid)
+        return Feed(dispatcher, calls, draft, swarm.stream, on_finished), grouping
 
     def _check_open(self) -> None:
         if self._is_shut_down:

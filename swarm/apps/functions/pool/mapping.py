@@ -3,56 +3,138 @@
 from __future__ import annotations
 
 import itertools
+import math
 import threading
-import time
+import weakref
 from collections import deque
-from collections.abc import Iterable, Iterator
-from concurrent.futures import Future
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
-from typing import Any, TypeVar
+from typing import Any, Final
 
-T = TypeVar("T")
+import attrs
 
-
-def start_map(
-    submissions: Iterator[Future[T]], *, buffersize: int | None, deadline: float | None, title: str | None
-) -> Iterator[T]:
-    """Submit the first calls, and return an iterator of all results. With a title, show a progress bar."""
-    futures: deque[Future[T]] = deque()
-    bar = None if title is None else _ProgressBar(title)
-    if bar is not None:
-        submissions = bar.track(submissions)
-    try:
-        futures.extend(itertools.islice(submissions, buffersize))
-    except BaseException:
-        _abandon(futures, bar)
-        raise
-    return _yield_results(futures, submissions, deadline, bar)
+from swarm.apps.functions.pool.calls import Draft
+from swarm.apps.functions.pool.feed import Feed
+from swarm.apps.functions.pool.futures import CallFuture
+from swarm.apps.functions.pool.waiting import run_before
+from swarm.content.calls import MAX_INLINE_BYTES
+from swarm.content.serialization.codec import Encoded
 
 
-def _yield_results(
-    futures: deque[Future[T]], submissions: Iterator[Future[T]], deadline: float | None, bar: _ProgressBar | None
-) -> Iterator[T]:
-    """Yield the results in order, and submit another call for each."""
-    try:
-        while futures:
-            futures[0].result(None if deadline is None else deadline - time.monotonic())
-            futures.extend(itertools.islice(submissions, 1))
-            yield futures.popleft().result()  # no variable keeps a large result alive
-    finally:
-        _abandon(futures, bar)
+@attrs.frozen(kw_only=True)
+class Grouping:
+    """Which of a map's calls share a task."""
+
+    chunksize: int
+    is_automatic: bool
+    #: A chunk earns one reward, so even large arguments must stay in it.
+    is_paid: bool
 
 
-def _abandon(futures: Iterable[Future[Any]], bar: _ProgressBar | None) -> None:
-    for future in reversed(list(futures)):  # cancelling the oldest call would let the next one start
-        if not future.cancel():
-            future.add_done_callback(_mark_read)
-    if bar is not None:
-        bar.close()
+class Mapping:
+    """One map, from its inputs to its results. Only the thread that reads it uses this.
+
+    Args:
+        drafts: The calls. Each is checked and encoded when it is taken.
+        open_feed: Gets the first call, and a function that counts finished calls.
+        title: That of the progress bar, if there is one.
+    """
+
+    def __init__(
+        self,
+        drafts: Iterator[Draft],
+        open_feed: Callable[[Draft, Callable[[int], object]], tuple[Feed, Grouping]],
+        *,
+        deadline: float | None,
+        title: str | None,
+    ) -> None:
+        self._drafts: Final = drafts
+        self._open_feed: Final = open_feed
+        self._deadline: Final = deadline
+        self._bar: Final = None if title is None else _ProgressBar(title)
+        self._opened: tuple[Feed, Grouping] | None = None
+        #: The submitted calls whose outcomes have not been yielded.
+        self._numbers: Final[deque[int]] = deque()
+        self._count = 0
+        self._has_inputs = True
+        #: Runs if the iterator is dropped before its first use. The calls then continue.
+        self._on_dropped: weakref.finalize[[], Iterator[Any]] | None = None
+
+    def start(self, buffersize: int | None, *, yields_errors: bool = False) -> Iterator[Any]:
+        """Submit the first calls, and return an iterator of all results.
+
+        With ``yields_errors``, a failed call gives its exception, and the others continue.
+        """
+        try:
+            run_before(self._deadline, self._submit, buffersize)
+        except BaseException:
+            self._abandon()
+            raise
+        results = self._yield_results(buffersize, yields_errors)
+        if self._opened is not None:
+            self._on_dropped = weakref.finalize(results, self._opened[0].discard_outcomes)
+            self._on_dropped.atexit = False
+        return results
+
+    def _submit(self, limit: int | None) -> None:
+        """Submit further calls. A chunk waits for room for all of its calls, unless there will be no more room."""
+        chunk: list[Encoded] = []
+        count = self._count
+        for draft in itertools.islice(self._drafts, limit):
+            feed, grouping = self._opened or self._open(draft)
+            self._count += 1
+            if grouping.is_automatic:
+                self._numbers.append(feed.add(draft.arguments))
+                continue
+            is_alone = len(draft.arguments.data) > MAX_INLINE_BYTES and not grouping.is_paid
+            if is_alone:
+                self._send(chunk)
+            chunk.append(draft.arguments)
+            if is_alone or len(chunk) == grouping.chunksize:
+                self._send(chunk)
+        self._send(chunk)
+        self._has_inputs = self._count - count == limit
+        if not self._has_inputs and self._bar is not None:
+            self._bar.set_total(self._count)
+
+    def _open(self, draft: Draft) -> tuple[Feed, Grouping]:
+        self._opened = self._open_feed(draft, (lambda _: None) if self._bar is None else self._bar.advance)
+        if self._bar is not None:  # only now, because the first call may fork
+            self._bar.show()
+        return self._opened
+
+    def _send(self, chunk: list[Encoded]) -> None:
+        if chunk and self._opened is not None:
+            self._numbers.extend(self._opened[0].add_task(chunk))
+            chunk.clear()
+
+    def _yield_results(self, buffersize: int | None, yields_errors: bool) -> Iterator[Any]:
+        """Yield the results in order, and submit further calls as they make room."""
+        if self._on_dropped is not None:
+            self._on_dropped.detach()
+        try:
+            while self._numbers and self._opened is not None:
+                feed, grouping = self._opened
+                feed.wait(self._numbers[0], self._deadline)
+                outcomes = [_read(feed.take(self._numbers.popleft()), yields_errors)]
+                if self._has_inputs and (buffersize or math.inf) - len(self._numbers) >= grouping.chunksize:
+                    run_before(self._deadline, self._submit, grouping.chunksize)
+                yield outcomes.pop()  # no variable keeps a large result alive
+        finally:
+            self._abandon()
+
+    def _abandon(self) -> None:
+        if self._opened is not None:
+            self._opened[0].abandon()
+        if self._bar is not None:
+            self._bar.close()
 
 
-def _mark_read(future: Future[Any]) -> None:
-    future.exception()  # the caller has given up on it, so it is not reported as unread
+def _read(outcome: object, yields_errors: bool) -> object:
+    if type(outcome) is not CallFuture:
+        return outcome
+    error = outcome.exception() if yields_errors else None
+    return outcome.result() if error is None else error
 
 
 class _ProgressBar:
@@ -75,36 +157,22 @@ class _ProgressBar:
         self._task = self._progress.add_task(title, total=None)
         self._shown = ExitStack()
         self._lock = threading.Lock()
-        self._uncounted: set[Future[Any]] = set()
 
-    def track(self, submissions: Iterator[Future[T]]) -> Iterator[Future[T]]:
-        count = 0
-        for count, future in enumerate(submissions, 1):
-            if count == 1:  # only now, because the first call may fork
-                self._shown.enter_context(self._progress)
-            self._uncounted.add(future)
-            future.add_done_callback(self._advance)
-            yield future
-            del future
-        self._progress.update(self._task, total=count)
+    def show(self) -> None:
+        self._shown.enter_context(self._progress)
+
+    def set_total(self, total: int) -> None:
+        self._progress.update(self._task, total=total)
+        self._close_if_finished()
+
+    def advance(self, calls: int) -> None:
+        self._progress.advance(self._task, calls)
         self._close_if_finished()
 
     def close(self) -> None:
-        for future in self._uncounted.copy():  # result() can return before a future's callbacks run
-            self._count(future)
-        self._progress.refresh()
-        self._shown.close()
-
-    def _advance(self, future: Future[Any]) -> None:
-        self._count(future)
-        self._close_if_finished()
-
-    def _count(self, future: Future[Any]) -> None:
         with self._lock:
-            if future.done() and future in self._uncounted:
-                self._uncounted.remove(future)
-                if not future.cancelled():
-                    self._progress.advance(self._task)
+            self._progress.refresh()
+            self._shown.close()
 
     def _close_if_finished(self) -> None:
         if self._progress.finished:

@@ -17,7 +17,7 @@ from swarm.apps.functions.pool.gaps import build_gap_error
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.unread import note_failure
 from swarm.apps.functions.stamps import Stamps
-from swarm.client.results import Result
+from swarm.client.results import Result, split_group
 from swarm.content.call_reports import Report, Undone, decode_report
 from swarm.content.calls import LOCAL_KIND, LocalCall, SentCode, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -113,6 +113,32 @@ class Route:
         else:
             succeed(future, value)
 
+    def read_group(
+        self, result: Result, create_future: Callable[[], CallFuture[Any]], stream: Callable[[Cid], Iterator[bytes]]
+    ) -> list[object]:
+        """Return the outcome of each call that a group has finished: its value, or else a future with its error."""
+        assert result.group is not None and result.manifest is not None  # noqa: S101, PT018 -- the caller has checked
+        _print_output(result.group.output, result.manifest.worker)
+        outcomes: list[object] = []
+        for first, records in split_group(result):
+            if (values := self._read_plain_values(first, records)) is not None:
+                outcomes += values
+                continue
+            for record in records or [b""]:
+                outcomes.append(future := create_future())
+                self.deliver(attrs.evolve(first, raw_record=record), future, stream)
+        return outcomes
+
+    def _read_plain_values(self, first: Result, records: Sequence[bytes]) -> list[object] | None:
+        """Return the values of a span, unless its calls have errors, files or anything to warn of."""
+        if first.manifest is None or first.manifest.outcomes[0].attachments or first.manifest.outcomes[0].undone:
+            return None
+        if not self.accepts_gaps and self.find_gap_error(first):
+            return None
+        with suppress(MalformedInput):
+            return list(map(self.codec.decode_result, records))
+        return None
+
     def read_failure(self, result: Result) -> TaskError:
         """Return the error of a failed call, and print the output that came with it."""
         return self._build_error(result, decode_report(result.report), escapes_text=True)
@@ -151,7 +177,7 @@ class Route:
         return error
 
     def _read_value(self, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> object:
-        if result.raw_record is None or result.manifest is None:
+        if result.raw_record is None or result.manifest is None or result.group is not None:
             raise MalformedInput(result.problem or "it is not a single record")
         outcome = result.manifest.outcomes[0]
         _print_output(outcome.output, result.manifest.worker)

@@ -24,7 +24,7 @@ from swarm.apps.functions.privacy.search import search_data
 from swarm.apps.functions.stamps import Stamps, list_stamps
 from swarm.apps.functions.state import list_globals, stamp_value
 from swarm.client.jobs.job_options import JobOptions
-from swarm.client.results import Result
+from swarm.client.results import Result, split_group
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, SentCode, name_kind
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.locations import Location
@@ -59,11 +59,10 @@ class SentRoute(Route):
         return attrs.evolve(self, code=code, labels=labels)
 
     def review(self, result: Result) -> bool:
-        return (
-            self.bundle is not None
-            and self.code is not None
-            and self.bundle.review(result, self.code.bundle, self.name)
-        )
+        if self.bundle is None or self.code is None:
+            return False
+        reviews = [self.bundle.review(first, self.code.bundle, self.name) for first, _ in split_group(result)]
+        return any(reviews)
 
     def describe_no_worker(self, _definition: Definition, labels: Sequence[str], _unmet: TaskId | None) -> str:
         command = format_worker_command("--accept-code", labels)

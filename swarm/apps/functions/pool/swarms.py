@@ -72,6 +72,7 @@ class SharedSwarm:
 
     Attributes:
         max_running: The limit that the root applies to the job's running calls.
+        max_processes: The limit on the job's running calls, whoever applies it.
         protected_calls: The number of a job's oldest calls that count as running, and cannot be cancelled.
     """
 
@@ -87,6 +88,7 @@ class SharedSwarm:
 
     def __init__(self, processes: Processes, client: Client | None, environment: Mapping[str, str]) -> None:
         self.max_running = processes.max_workers
+        self.max_processes = processes.max_workers
         self._processes = processes
         self._given_client = client
         self._environment = dict(environment)
@@ -179,6 +181,7 @@ class LocalSwarm(SharedSwarm):
         super().__init__(processes, None, environment)
         self.max_running = None
         self._size = count_processes(processes.max_workers, environment)
+        self.max_processes = self._size
         self._settings = (self._size, labels)
         self._starter: Starter | None = None
 

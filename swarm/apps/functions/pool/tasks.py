@@ -10,13 +10,14 @@ import msgspec
 
 from swarm.apps.functions.paths import sign_arguments
 from swarm.apps.functions.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
+from swarm.apps.functions.pool.routes import Route
 from swarm.apps.functions.pool.uploads import ArgumentUploader, Blocks
 from swarm.client.jobs.job_options import JobOptions
-from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, ArgumentPart, Call, SentCode
+from swarm.content.calls import MAX_INLINE_BYTES, NUMBER_KEY, ArgumentPart, Call, Group, SentCode
 from swarm.content.manifest import ContentRef
 from swarm.content.serialization.codec import Encoded
 from swarm.model import JobId
-from swarm.wire import NewTask, Requires
+from swarm.wire import MAX_CALL_RUN_S, NewTask, Requires
 
 if TYPE_CHECKING:
     from swarm.client.client import Client
@@ -37,31 +38,32 @@ class TaskBuilder:
 
     def build(self, draft: Draft, number: int, batch: dict[int, Blocks] | None = None) -> NewTask:
         """Return a call's task. Arguments that are added to ``batch`` must be uploaded before it is submitted."""
-        definition = draft.definition
-        labels = (*self._options.labels, *draft.route.labels)
+        group = _describe_group(draft)
         return NewTask(
             kind=draft.route.kind,
             spec=msgspec.to_builtins(self._build_spec(draft, number, MAX_INLINE_BYTES, batch)),
             meta={NUMBER_KEY: number},
-            requires=Requires(labels=labels, versions=_list_versions(draft)),
+            requires=Requires(labels=self.list_labels(draft.route), versions=_list_versions(draft)),
             reward_wei=str(self._options.reward_wei),
-            max_attempts=draft.route.get_attempts(definition) or DEFAULT_ATTEMPTS,
-            max_run_s=definition.timeout_s,
+            max_attempts=_count_attempts(draft),
+            max_run_s=_get_max_run_s(draft.definition.timeout_s, group),
         )
 
     def rebuild(self, call: PendingCall) -> NewTask:
         """Return a copy of a call's last task with the code of its route. Only the root has kept its arguments."""
         task = self._client.task(call.replaced[-1])
-        labels = (*self._options.labels, *call.route.labels)
         return NewTask(
             kind=task.kind,
             spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
             meta=task.meta,
-            requires=msgspec.structs.replace(task.requires, labels=labels),
+            requires=msgspec.structs.replace(task.requires, labels=self.list_labels(call.route)),
             reward_wei=str(self._options.reward_wei),
             max_attempts=task.max_attempts,
-            max_run_s=call.definition.timeout_s,
+            max_run_s=_get_max_run_s(call.definition.timeout_s, msgspec.convert(task.spec, Call).group),
         )
+
+    def list_labels(self, route: Route) -> tuple[str, ...]:
+        return (*self._options.labels, *route.labels)
 
     def _build_spec(
         self, draft: Draft, number: int, max_inline_bytes: int, batch: dict[int, Blocks] | None = None
@@ -97,6 +99,7 @@ class TaskBuilder:
             resources=draft.definition.resources,
             local=route.local,
             signature=signature,
+            group=_describe_group(draft),
             code=route.code,
             max_per_worker=route.max_per_worker,
             confirms_errors=route.confirms_errors,
@@ -122,6 +125,24 @@ class TaskBuilder:
             if code not in self._initializers:
                 self._initializers[code] = self._build_spec(draft, 0, MAX_INLINE_INITARGS_BYTES)
             return self._initializers[code]
+
+
+def _count_attempts(draft: Draft) -> int:
+    return max(1, (draft.route.get_attempts(draft.definition) or DEFAULT_ATTEMPTS) - draft.failed_attempts)
+
+
+def _describe_group(draft: Draft) -> Group | None:
+    if draft.size is None:
+        return None
+    timeout_s = draft.definition.timeout_s
+    return Group(size=draft.size, timeout_s=timeout_s, attempts=_count_attempts(draft), limit_s=draft.limit_s)
+
+
+def _get_max_run_s(timeout_s: float, group: Group | None) -> float:
+    """Return the longest time for which a task's calls can run."""
+    if group is not None:
+        timeout_s = timeout_s * group.size * group.attempts if group.limit_s is None else timeout_s + group.limit_s
+    return min(timeout_s, MAX_CALL_RUN_S)
 
 
 def _list_versions(draft: Draft) -> dict[str, str]:

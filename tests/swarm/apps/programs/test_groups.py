@@ -1,6 +1,6 @@
 """The sizes of automatic groups."""
 
-from swarm.apps.programs.groups import Pace
+from swarm.apps.functions.pace import Pace
 
 
 def test_groups_follow_the_typical_duration_and_shrink_at_the_end():

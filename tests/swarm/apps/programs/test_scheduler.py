@@ -282,7 +282,7 @@ def test_helpers_get_their_next_groups_together_while_every_process_has_one():
 
 
 def test_helpers_get_each_group_at_once_if_it_is_shorter_than_two_round_trips(monkeypatch):
-    monkeypatch.setattr("swarm.apps.programs.groups._MAX_GROUP_S", 1.0)
+    monkeypatch.setattr("swarm.apps.functions.pace._MAX_GROUP_S", 1.0)
     monkeypatch.setattr(FakeLane, "round_trip_s", 0.6)
     _, workers, _, _ = share(200, call_s=1.0)
     workers.size = 8

@@ -1,0 +1,158 @@
+"""A worker's progress through the calls of a group.
+
+A child runs calls one after another, and answers each. It stops after any call that needs the worker's attention, such
+as one that fails or returns files. The worker finishes that call as it does a single one, and then asks for the rest.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import msgspec
+import trio
+
+from swarm.apps.functions.messages import Request, Response, Stretch, decode_response
+from swarm.apps.functions.process import ChildDied, ChildProcess
+from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, Failure, GroupResult, Span, encode_group
+from swarm.content.calls import Group
+from swarm.content.manifest import ContentRef
+from swarm.content.scalars import MAX_VALUE_BYTES
+from swarm.executors.base import TaskFailed
+from swarm.model import Reason, is_retryable
+from swarm.system.text.sizes import format_bytes
+from swarm.wire import TaskBody
+
+#: The output, and a short failure for each call, need the rest of a record.
+MAX_RESULT_BYTES: Final = MAX_VALUE_BYTES * 9 // 10
+#: A manifest has room for this many.
+MAX_FILES: Final = 10_000
+MAX_OUTPUT_BYTES: Final = 1_000_000
+#: The worker checks a child's limits this often during a chunk.
+_STRETCH_S: Final = 0.5
+#: Waking for each answer would cost more than a short call. In this time, a child does not fill its socket.
+_MAX_PAUSE_S: Final = 0.005
+_TOO_LARGE: Final = (
+    f"the results of its chunk exceed {format_bytes(MAX_RESULT_BYTES)} or {MAX_FILES:,} files; use a smaller chunksize"
+)
+
+
+class GroupRun:
+    """The outcomes of a group's calls so far. An automatic group leaves any retry to its pool."""
+
+    def __init__(self, group: Group, task: TaskBody) -> None:
+        self.attachments: Final[list[ContentRef]] = []
+        self.timeout_s: Final = group.timeout_s
+        self._group: Final = group
+        self._task: Final = task
+        self._spans: Final[list[Span]] = []
+        self._output = ""
+        self._finished = 0
+        self._size_bytes = 0
+        #: The attempt that the next call is at. The task's attempts are those of its first call.
+        self._attempt = task.attempt
+        self._ends_at = math.inf
+        self._is_stopped = False
+        self._has_failed_next = False
+        #: The last answer after which the child has continued. Its span is the last one.
+        self._head: bytes | None = None
+        self._read_at = 0.0
+
+    @property
+    def is_finished(self) -> bool:
+        if self._is_stopped or self._finished == self._group.size:
+            return True
+        is_full = self._size_bytes >= MAX_AUTOMATIC_BYTES or trio.current_time() >= self._ends_at
+        return self._is_automatic and is_full
+
+    @property
+    def _is_automatic(self) -> bool:
+        return self._group.limit_s is not None
+
+    def build_request(self, request: Request) -> Request:
+        """Return the request for the calls that remain."""
+        self._head = None
+        self._read_at = trio.current_time()
+        if self._group.limit_s is not None:
+            self._ends_at = min(self._ends_at, self._read_at + self._group.limit_s)
+        limit_s = self._ends_at - self._read_at if self._is_automatic else _STRETCH_S
+        return msgspec.structs.replace(request, stretch=Stretch(self._finished, self._group.size, limit_s))
+
+    async def receive(self, child: ChildProcess) -> tuple[Response, bytes] | None:
+        """Read the answers that have arrived, and return the one after which the child has stopped, if any."""
+        frames = child.receive_complete() or [await child.receive()]
+        for head, record in frames:
+            if head != self._head:
+                response = decode_response(head)
+                if not response.continues:
+                    return response, record
+                self._head = head
+                self._spans.append(Span(environment=response.environment))
+            is_too_large = self._size_bytes + len(record) > MAX_RESULT_BYTES + MAX_AUTOMATIC_BYTES
+            if is_too_large or self._finished + 1 == self._group.size:
+                child.kill_reason = "it has sent too many results"
+                raise ChildDied
+            self._spans[-1].records.append(record)
+            self._size_bytes += len(record)
+            self._finished += 1
+            self._attempt = 1
+        call_s = (trio.current_time() - self._read_at) / len(frames)
+        self._read_at = trio.current_time()
+        await trio.sleep(min(_MAX_PAUSE_S, call_s * (self._group.size - self._finished) / 2))
+        return None
+
+    def add_result(self, response: Response, record: bytes, attachments: tuple[ContentRef, ...]) -> None:
+        if self._size_bytes + len(record) > MAX_RESULT_BYTES or len(self.attachments) + len(attachments) > MAX_FILES:
+            if self._is_automatic:
+                self._leave_next()
+            while not self.is_finished:
+                self.add_failure(TaskFailed(Reason.EXECUTOR_ERROR, _TOO_LARGE, retryable=False))
+            return
+        self.attachments.extend(attachments)
+        undone = tuple(sorted(response.undone))
+        self._add(Span([record], files=len(attachments), undone=undone, environment=response.environment), len(record))
+
+    def add_failure(self, error: TaskFailed) -> None:
+        """Record the failure of the next call, unless it has another attempt.
+
+        Raises:
+            TaskFailed: It is the first call of a chunk, so the whole task can move to another worker.
+        """
+        may_retry = is_retryable(error.reason, None) if error.retryable is None else error.retryable
+        if not may_retry or self._attempt >= self._group.attempts:
+            report = error.report if self._size_bytes < MAX_RESULT_BYTES else ""
+            self._add(Span(failure=Failure(error.reason, error.detail, report)), len(error.detail) + len(report))
+        elif self._is_automatic:
+            self._leave_next()
+        elif self._finished == 0:
+            raise error
+        else:
+            self._attempt += 1
+
+    def add_output(self, output: str) -> None:
+        self._output = (self._output + output)[-MAX_OUTPUT_BYTES:]
+
+    def note_lost_child(self) -> None:
+        """End an automatic group, whose other calls need not wait for a new child."""
+        self._is_stopped = self._is_automatic
+
+    def encode(self) -> bytes:
+        """Return the group's record.
+
+        Raises:
+            TaskFailed: The task has a reward, and all of its calls have failed.
+        """
+        failures = [span.failure for span in self._spans if span.failure is not None]
+        if len(failures) == self._group.size and int(self._task.reward_wei or 0):
+            raise TaskFailed(failures[0].reason, failures[0].detail, retryable=False, report=failures[0].report)
+        return encode_group(GroupResult(self._spans, self._output, self._has_failed_next))
+
+    def _leave_next(self) -> None:
+        self._is_stopped = True
+        self._has_failed_next = True
+
+    def _add(self, span: Span, size_bytes: int) -> None:
+        self._spans.append(span)
+        self._size_bytes += size_bytes
+        self._finished += 1
+        self._attempt = 1
