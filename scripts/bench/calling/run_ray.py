@@ -1,4 +1,4 @@
-"""A workload on a local Ray cluster, with one process per core."""
+"""A workload on a local Ray cluster, with one process per core. With ``BENCH_SEPARATE``, a second node has those."""
 
 import os
 import sys
@@ -7,6 +7,7 @@ from collections.abc import Iterable
 import ray
 import values
 import workloads
+from ray.cluster_utils import Cluster
 
 compute = ray.remote(workloads.compute)
 exchange = ray.remote(values.exchange)
@@ -17,7 +18,13 @@ def map_calls(numbers: Iterable[int], steps: Iterable[int]) -> Iterable[int]:
 
 
 if __name__ == "__main__":
-    ray.init(num_cpus=len(os.sched_getaffinity(0)), include_dashboard=False, log_to_driver=False)
+    cores = len(os.sched_getaffinity(0))
+    if "BENCH_SEPARATE" in os.environ:
+        cluster = Cluster(initialize_head=True, head_node_args={"num_cpus": 0, "include_dashboard": False})
+        cluster.add_node(num_cpus=cores)
+        ray.init(address=cluster.address, log_to_driver=False)
+    else:
+        ray.init(num_cpus=cores, include_dashboard=False, log_to_driver=False)
     if sys.argv[1] == "values":
         values.run(lambda calls: ray.get([exchange.remote(*arguments) for arguments in calls]))
     else:

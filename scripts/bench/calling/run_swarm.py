@@ -1,4 +1,4 @@
-"""A workload on the local swarm, with the pool's defaults."""
+"""A workload on the local swarm or that of the login, with the pool's defaults."""
 
 import os
 import sys

@@ -30,13 +30,15 @@ SYSTEMS = ("swarm", "ray", "dask", *REDIS_OPTIONS, "processes")
 RELEASE = "d1a8c662"
 #: Release 0.3.0, which uploaded the arguments of each call separately.
 BASELINE = "9d0fdfe1"
+#: Release 0.7.0, whose ``Pool.map`` had a task for each call.
+UNGROUPED = "swarm-ee9ad1ee"
 SENDS_CODE = ("drop-in", "sent", f"sent-{BASELINE}")
 #: The systems of ``costs``, and how each one groups calls.
 GROUPING = {
     "drop-in": "by duration",
-    "sent": "no",
+    "sent": "by duration",
     f"sent-{BASELINE}": "no",
-    "swarm": "no",
+    "swarm": "by duration",
     f"swarm-{BASELINE}": "no",
     "processes": "no",
     "joblib": "by duration",
@@ -109,18 +111,38 @@ def build_environment(home: Path) -> dict[str, str]:
 
 
 def measure(
-    system: str, home: Path, *, mode: str, count: int, steps: int = 0, buffersize: int = 0, size_bytes: int = 0
+    system: str,
+    home: Path,
+    *,
+    mode: str,
+    count: int,
+    steps: int = 0,
+    buffersize: int = 0,
+    size_bytes: int = 0,
+    is_separate: bool = False,
 ) -> dict[str, float]:
-    """Run a workload, and return the figures that it prints, with the time until the first result if it has one."""
+    """Run a workload, and return the figures that it prints, with the time until the first result if it has one.
+
+    With ``is_separate``, the calls run on a sandboxed worker, or on a second node of Ray.
+    """
     home.mkdir()
     environment = build_environment(home) | {"BENCH_BUFFERSIZE": str(buffersize)}
     if system == RELEASE:
         environment["PYTHONPATH"] += f"{os.pathsep}{extract_release(home / 'source')}"
+    if system == UNGROUPED:
+        environment["PYTHONPATH"] += f"{os.pathsep}{find_source(system)}"
+    if is_separate:
+        environment["BENCH_SEPARATE"] = "1"
     command = [find_python(system), find_program(system, mode), mode, str(count), str(size_bytes or steps)]
     if system in ("ray", "dask"):
         command = [*ISOLATED, *command]
     started_at = time.time()
     with contextlib.ExitStack() as services:
+        if is_separate and system.startswith("swarm"):
+            source = find_source(system)
+            command[1] = copy_programs(home, "run_swarm.py", "values.py", "workloads.py") / "run_swarm.py"
+            environment["PYTHONPATH"] = str(source)
+            start_worker(services.enter_context(Scene(home, cold_start=True, source=source)), environment)
         if system in REDIS_OPTIONS:
             # Celery's guide recommends no prefetching for long tasks. For short ones, nothing beats its default.
             services.enter_context(open_celery(system, home, environment, prefetch=1 if steps else 4))
@@ -136,22 +158,38 @@ def measure(
 def find_source(system: str) -> Path:
     """Return the directory with a system's version of this project, compiled as an installation would be."""
     source = PROJECT
-    if system.endswith(BASELINE):
-        source = CACHE / f"source-{BASELINE}"
+    if system == UNGROUPED or system.endswith(BASELINE):
+        commit = system.partition("-")[2]
+        source = CACHE / f"source-{commit}"
         if not source.exists():
             CACHE.mkdir(parents=True, exist_ok=True)
-            extract_release(source, BASELINE)
+            extract_release(source, commit)
     for package in ("swarm", "rendezvous"):
         compileall.compile_dir(source / package, quiet=1)
     return source
 
 
-def measure_costs(system: str, home: Path, counts: Mapping[str, int]) -> dict[str, dict[str, float]]:
-    """Run workloads of ``costs``, and return the figures of each. Sent code gets a root and one sandboxed worker."""
+def copy_programs(home: Path, *names: str) -> Path:
+    """Return a new project with some of the programs, so that only those are sent."""
     project = home / "project"
     project.mkdir(parents=True)
-    for name in ("run_costs.py", "costs.py", "values.py", "workloads.py"):
+    for name in names:
         shutil.copy(PROGRAMS / name, project)
+    return project
+
+
+def start_worker(scene: Scene, environment: dict[str, str]) -> None:
+    """Start a root and one sandboxed worker, and add a login that may send code to the environment."""
+    root = scene.root("--p2p", "off")
+    scene.worker(root, "--accept-code", "--p2p", "off", name="worker")
+    command = [*build_command("swarm-root"), "keys", "add", "requester", "bench", "--allow-code", "--data", root.data]
+    added = subprocess.run(command, cwd=scene.directory, env=environment, capture_output=True, text=True, check=True)
+    environment |= {"SWARM_URL": root.url, "SWARM_KEY": added.stdout.strip()}
+
+
+def measure_costs(system: str, home: Path, counts: Mapping[str, int]) -> dict[str, dict[str, float]]:
+    """Run workloads of ``costs``, and return the figures of each. Sent code gets a root and one sandboxed worker."""
+    project = copy_programs(home, "run_costs.py", "costs.py", "values.py", "workloads.py")
     shutil.copy(PROJECT / "harness/cpu_time.py", project)
     source = find_source(system)
     environment = build_environment(home) | {"PYTHONPATH": str(source)}
@@ -160,13 +198,7 @@ def measure_costs(system: str, home: Path, counts: Mapping[str, int]) -> dict[st
         command = [*ISOLATED, *command]
     with Scene(home, cold_start=True, source=source) as scene:
         if system in SENDS_CODE:
-            root = scene.root("--p2p", "off")
-            scene.worker(root, "--accept-code", "--p2p", "off", name="worker")
-            add_key = [*build_command("swarm-root"), "keys", "add", "requester", "bench", "--allow-code"]
-            added = subprocess.run(
-                [*add_key, "--data", root.data], cwd=home, env=environment, capture_output=True, text=True, check=True
-            )
-            environment |= {"SWARM_URL": root.url, "SWARM_KEY": added.stdout.strip()}
+            start_worker(scene, environment)
         process = subprocess.run(command, cwd=project, env=environment, capture_output=True, text=True, check=False)
     if process.returncode or "runs on this machine" in process.stderr:
         sys.exit(f"error: {system} failed\n{process.stderr[-2000:]}")

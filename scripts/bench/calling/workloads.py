@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+import random
 import statistics
 import sys
 import time
@@ -30,6 +31,12 @@ def count_steps(seconds: float) -> int:
     return int(steps * seconds / statistics.median(times_s))
 
 
+def choose_uneven(count: int, steps: int) -> list[int]:
+    """Return the steps of trivial calls, and of slow ones: one in 200 at random, and as many again at the end."""
+    slow = {*random.Random(0).sample(range(count), count // 200), *range(count - count // 200, count)}
+    return [steps if number in slow else 0 for number in range(count)]
+
+
 def check(values: Iterable[int], count: int) -> None:
     for value, expected in itertools.zip_longest(values, range(1, count + 1)):
         if value != expected:
@@ -51,7 +58,7 @@ def run(call: Callable[[int, int], int], map_calls: Callable[[Iterable[int], Ite
     mode, count, steps = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
     check([call(0, 0)], 1)
     figures = {"ready_at": time.time()}
-    check(map_calls(range(WARM_UP_CALLS), itertools.repeat(steps)), WARM_UP_CALLS)
+    check(map_calls(range(WARM_UP_CALLS), itertools.repeat(0 if mode == "uneven" else steps)), WARM_UP_CALLS)
 
     def time_call(number: int) -> int:
         time.sleep(PAUSE_S)
@@ -61,11 +68,12 @@ def run(call: Callable[[int, int], int], map_calls: Callable[[Iterable[int], Ite
         return value
 
     latencies_s: list[float] = []
+    all_steps = choose_uneven(count, steps) if mode == "uneven" else itertools.repeat(steps)
     started_at = time.perf_counter()
     if mode == "single":
         check(map(time_call, range(count)), count)
         figures["median_ms"] = statistics.median(latencies_s) * 1e3
     else:
-        check(map_calls(range(count), itertools.repeat(steps)), count)
+        check(map_calls(range(count), all_steps), count)
         figures["per_s"] = count / (time.perf_counter() - started_at)
     print(json.dumps({**figures, "memory_mb": read_peak_mb()}))
