@@ -30,8 +30,13 @@ MAX_FILES: Final = 10_000
 MAX_OUTPUT_BYTES: Final = 1_000_000
 #: The worker checks a child's limits this often during a chunk.
 _STRETCH_S: Final = 0.5
-#: Waking for each answer would cost more than a short call. In this time, a child does not fill its socket.
-_MAX_PAUSE_S: Final = 0.005
+#: Waking for each answer would cost more than a short call, so the worker pauses. A call's timeout starts afterwards.
+_MAX_PAUSE_S: Final = 0.05
+#: A child that has stopped waits for the end of the pause, so that is at most this many times its stretch so far.
+_PAUSE_FACTOR: Final = 4
+#: What a socket surely holds, and what the kernel adds to each answer.
+_SOCKET_BYTES: Final = 150_000
+_OVERHEAD_BYTES: Final = 800
 _TOO_LARGE: Final = (
     f"the results of its chunk exceed {format_bytes(MAX_RESULT_BYTES)} or {MAX_FILES:,} files; use a smaller chunksize"
 )
@@ -56,7 +61,12 @@ class GroupRun:
         self._has_failed_next = False
         #: The last answer after which the child has continued. Its span is the last one.
         self._head: bytes | None = None
-        self._read_at = 0.0
+        #: The start of the current stretch, and the number of its first call.
+        self._started_at = 0.0
+        self._first = 0
+        self._stretch_ends_at = 0.0
+        #: A stretch has ended before its time.
+        self._is_irregular = False
 
     @property
     def is_finished(self) -> bool:
@@ -72,10 +82,12 @@ class GroupRun:
     def build_request(self, request: Request) -> Request:
         """Return the request for the calls that remain."""
         self._head = None
-        self._read_at = trio.current_time()
+        self._started_at = trio.current_time()
+        self._first = self._finished
         if self._group.limit_s is not None:
-            self._ends_at = min(self._ends_at, self._read_at + self._group.limit_s)
-        limit_s = self._ends_at - self._read_at if self._is_automatic else _STRETCH_S
+            self._ends_at = min(self._ends_at, self._started_at + self._group.limit_s)
+        limit_s = self._ends_at - self._started_at if self._is_automatic else _STRETCH_S
+        self._stretch_ends_at = self._started_at + limit_s
         return msgspec.structs.replace(request, stretch=Stretch(self._finished, self._group.size, limit_s))
 
     async def receive(self, child: ChildProcess) -> tuple[Response, bytes] | None:
@@ -85,6 +97,7 @@ class GroupRun:
             if head != self._head:
                 response = decode_response(head)
                 if not response.continues:
+                    self._is_irregular |= trio.current_time() < self._stretch_ends_at
                     return response, record
                 self._head = head
                 self._spans.append(Span(environment=response.environment))
@@ -96,10 +109,18 @@ class GroupRun:
             self._size_bytes += len(record)
             self._finished += 1
             self._attempt = 1
-        call_s = (trio.current_time() - self._read_at) / len(frames)
-        self._read_at = trio.current_time()
-        await trio.sleep(min(_MAX_PAUSE_S, call_s * (self._group.size - self._finished) / 2))
+        await trio.sleep(self._choose_pause_s())
         return None
+
+    def _choose_pause_s(self) -> float:
+        """Return a time in which the child will probably neither stop nor fill its socket."""
+        if self._is_irregular:
+            return 0.0
+        now = trio.current_time()
+        call_s = (now - self._started_at) / (self._finished - self._first)
+        room = _SOCKET_BYTES // (self._size_bytes // self._finished + _OVERHEAD_BYTES)
+        calls = min(room, self._group.size - self._finished - 1, _PAUSE_FACTOR * (self._finished - self._first))
+        return max(0.0, min(_MAX_PAUSE_S, calls * call_s, self._stretch_ends_at - now))
 
     def add_result(self, response: Response, record: bytes, attachments: tuple[ContentRef, ...]) -> None:
         if self._size_bytes + len(record) > MAX_RESULT_BYTES or len(self.attachments) + len(attachments) > MAX_FILES:
