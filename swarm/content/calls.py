@@ -141,6 +141,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     relays_output: bool = False
     #: An exception is repeated on another worker, unless its own has completed the function in this job.
     confirms_errors: bool = False
+    #: A gap that the worker can recognize by itself fails the task, so that the caller neither gets nor pays for it.
+    rejects_gaps: bool = False
     #: The root lets one worker hold at most this many of the job's calls that have such a limit.
     max_per_worker: Annotated[int, msgspec.Meta(ge=1)] | None = None
     #: What screens show after the function's name if the arguments are pickled, such as ``(3, k=2) and 9 more``.

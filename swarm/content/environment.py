@@ -132,6 +132,9 @@ class Kind(enum.StrEnum):
     COPIED = "copied"
 
 
+#: These are gaps whatever the caller's machine has, unless the call ran in place.
+CERTAIN_KINDS: Final = frozenset({Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.FINALIZER, Kind.READ_ONLY, Kind.WRITTEN})
+
 #: A kind and a name. Later releases may add kinds.
 Observation = tuple[Annotated[str, Meta(max_length=16)], Annotated[str, Meta(max_length=MAX_NAME_CHARS)]]
 
@@ -184,6 +187,14 @@ class EnvironmentReport(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The shared files on which each call depends. Without this, it may depend on any.
     uses: TaskUses | None = None
     supervision: Supervision | None = None
+
+    def find_certain_gap(self) -> Observation | None:
+        """Return an observation that voids all of a task's calls, and needs no comparison with the caller's machine."""
+        first_calls = dict(enumerate(self.supervision.first_calls)) if self.supervision else {}
+        for index, (kind, name) in enumerate(self.observations):
+            if kind in CERTAIN_KINDS and first_calls.get(index, 0) <= 0 and not self.is_in_place:
+                return kind, name
+        return None
 
 
 def hash_finding(kind: Kind, name: str) -> int:

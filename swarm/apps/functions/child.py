@@ -39,8 +39,9 @@ from swarm.apps.functions.reporter import Reporter
 from swarm.apps.functions.stamps import ImportObserver
 from swarm.apps.functions.state import stamp_globals
 from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, split_arguments
-from swarm.content.call_reports import Undone
+from swarm.content.call_reports import GAP, Undone
 from swarm.content.dropin_format import RUNNER
+from swarm.content.environment import EnvironmentReport
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
@@ -167,7 +168,8 @@ class _Runner:
         lacks_file = response.error is not None and ("builtins", "FileNotFoundError") in response.error.classes
         if lacks_file or self._guest.lacks_variable or self._guest.is_stopped:
             response = msgspec.structs.replace(response, is_crowded=True)
-        return msgspec.structs.replace(response, environment=report)
+        response = msgspec.structs.replace(response, environment=report)
+        return _reject_gap(response, report) if request.rejects_gaps and not has_failed else response
 
     def add_stamps(self, message: _Answer) -> _Answer:
         stamps = self._observer and self._observer.take()
@@ -301,6 +303,24 @@ def _is_ordinary(response: Response, request: Request) -> bool:
     if response != Response(environment=response.environment):
         return False
     return request.temporary_path is None or is_empty_directory(request.temporary_path)
+
+
+def _reject_gap(response: Response, report: EnvironmentReport) -> Response:
+    """Fail a call whose value its caller is certain to discard. Later calls must not inherit its gap."""
+    if Undone.FILE in response.undone:
+        cause = "it names a temporary file"
+    elif observation := report.find_certain_gap():
+        cause = f"the call has a gap ({': '.join(observation)})"
+    else:
+        return response
+    return msgspec.structs.replace(
+        response,
+        reason=GAP,
+        detail=f"the result was discarded, because {cause}",
+        files=(),
+        environment=msgspec.structs.replace(report, uses=None),  # a failure's report has little room
+        is_crowded=True,
+    )
 
 
 def _describe_function(name: str, function: Callable[..., Any]) -> Offered:

@@ -360,6 +360,7 @@ async def _prepare(call: Call, tools: Tools, inputs: AsyncExitStack, *, is_repea
         encoding=Encoding.JSON_IF_POSSIBLE if call.is_compared else Encoding.JSON_IF_SMALL,
         keeps_tuples=call.keeps_tuples,
         signature=call.signature,
+        rejects_gaps=call.rejects_gaps,
     )
     return _Prepared(call, request, body)
 

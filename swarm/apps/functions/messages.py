@@ -87,6 +87,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
     #: The result is discarded, and a change of the working directory lasts.
     is_initializer: bool = False
     signature: str | None = None
+    #: See ``Call``.
+    rejects_gaps: bool = False
     #: The arguments are those of a group.
     stretch: Stretch | None = None
 
@@ -94,7 +96,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag
 class Response(msgspec.Struct, frozen=True, omit_defaults=True):
     """The outcome of a call. Without a ``reason``, the frame's body holds the result's record."""
 
-    reason: Literal["bad_spec", "executor_error"] | None = None
+    reason: Literal["bad_spec", "executor_error", "gap"] | None = None
     detail: str = ""
     #: The exception, if the function itself raised it. Another attempt may then succeed.
     error: Raised | None = None

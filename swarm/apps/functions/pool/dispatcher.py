@@ -382,6 +382,10 @@ class Dispatcher:
     def _send_batch(self, session: Session) -> None:
         batch = [call for call in self._take_batch() if self._route(session, call)]
         size_bytes = sum(map(_measure, batch))
+        for call in batch:
+            if call.route.is_stopped and not call.future.done():
+                call.route.refuse(call.future)
+                self._forget(call)
         self._submit(session, [call for call in batch if not call.future.done()])
         for call in batch:
             call.draft = None
@@ -501,23 +505,37 @@ class Dispatcher:
         call = self._pending.get(result.meta.get(NUMBER_KEY, -1))
         if call is None or result.task in call.replaced:
             return
+        route = call.route  # the sender replaces that of a repeated call
         is_withdrawn = result.task == call.withdrawn and result.status is Status.CANCELLED
-        if is_withdrawn or call.route.review(result):
+        if is_withdrawn or route.review(result):
             with self._changed:
                 if result.task not in call.replaced:  # the watcher delivers results too
                     call.replaced += (result.task,)
                     self._unsent.append(call)
                     self._changed.notify_all()
-            return
-        if result.reason in call.route.fatal_reasons:
-            raise call.route.read_failure(result)
-        session.watcher.check_result(result)
-        if call.deliver is None:
-            call.route.deliver(result, call.future, self._swarm.stream)
+        elif result.reason in route.fatal_reasons:
+            raise route.read_failure(result)
         else:
-            call.deliver(call, result)
-        if not call.future.cancelled():
-            self._forget(call)
+            session.watcher.check_result(result)
+            if call.deliver is None:
+                route.deliver(result, call.future, self._swarm.stream)
+            else:
+                call.deliver(call, result)
+            if not call.future.cancelled():
+                self._forget(call)
+        if result.task != call.withdrawn and route.is_paid and (route.is_stopped or route.is_outdated):
+            self._withdraw_useless(session)  # short calls could cost much until the next check
+
+    def _withdraw_useless(self, session: Session) -> None:
+        """Cancel the waiting tasks whose results would not count, so that their calls are replaced or refused."""
+        tasks = []
+        for call in self._list_pending():
+            task = call.task_id
+            if task is not None and task != call.withdrawn and (call.route.is_stopped or call.route.is_outdated):
+                call.withdrawn = task
+                tasks.append(task)
+        if tasks:
+            session.run.client._cancel_waiting_tasks(tasks)
 
     def _watch(self, session: Session) -> None:
         while True:
@@ -528,7 +546,7 @@ class Dispatcher:
                 backlog.poll()
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
-                session.router.withdraw_outdated(self._list_pending())
+            self._withdraw_useless(session)
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)

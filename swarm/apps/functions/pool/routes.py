@@ -18,7 +18,7 @@ from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.unread import note_failure
 from swarm.apps.functions.stamps import Stamps
 from swarm.client.results import Result, split_group
-from swarm.content.call_reports import Report, Undone, decode_report
+from swarm.content.call_reports import GAP, Report, Undone, decode_report
 from swarm.content.calls import LOCAL_KIND, LocalCall, SentCode, name_kind
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.classes import find_classes
@@ -31,6 +31,8 @@ from swarm.system.text.terminal import escape_line, escape_text
 
 #: The ``reason`` of a ``TaskError`` for a task that completed, but whose result cannot be used.
 UNREADABLE: Final = "unreadable"
+#: A paid function is stopped once this many of its calls have returned with a gap.
+MAX_PAID_GAPS: Final = 3
 
 _TIMEOUT_WARNING: Final = (
     "%s() raised TimeoutError, which looks like a timeout of result().\n"
@@ -67,6 +69,9 @@ class Route:
     max_per_worker: int | None = None
     relays_output: bool = False
     accepts_gaps: bool = False
+    is_paid: bool = False
+    #: The errors of the paid calls that have returned with a gap. Later versions of the route share the list.
+    gap_errors: list[GapError] = attrs.field(factory=list, eq=False)
     #: The modules or globals that workers compare with their own.
     stamps: Stamps | ContentRef | None = None
 
@@ -85,6 +90,22 @@ class Route:
     def refresh(self) -> Self:
         """Return the route that a call takes if it is sent now."""
         return self
+
+    @property
+    def is_stopped(self) -> bool:
+        """True if the function has had so many gaps that its remaining calls must not run."""
+        return len(self.gap_errors) >= MAX_PAID_GAPS
+
+    @property
+    def is_outdated(self) -> bool:
+        """True if a call that was sent on this route may have to be repeated on the current one."""
+        return self.refresh() is not self
+
+    def refuse(self, future: CallFuture[Any]) -> None:
+        """Fail a call of a function that has been stopped."""
+        first = self.gap_errors[0]
+        error = GapError(f"{first}\nThis call did not run, because earlier paid calls have had gaps.", hint=first.hint)
+        fail(future, note_failure(error, self.name, future.submitted_ns))
 
     def review(self, _result: Result, /) -> bool:
         """Inspect a finished call, and return whether it should be repeated instead of delivered."""
@@ -107,6 +128,8 @@ class Route:
                 error = TaskError(self.name, result.task, UNREADABLE, message)
         if not self.accepts_gaps and (gap := self.find_gap_error(result)):
             gap.__cause__ = error
+            if self.is_paid and (result.status is Status.COMPLETED or result.reason == GAP):
+                self.gap_errors.append(gap)
             fail(future, note_failure(gap, self.name, future.submitted_ns))
         elif error is not None:
             fail(future, error)
@@ -152,9 +175,12 @@ class Route:
     def find_gap_error(self, result: Result) -> GapError | None:
         outcomes = () if result.manifest is None else result.manifest.outcomes
         stored = [difference for one in outcomes for difference in one.differences]  # workers up to 0.7.0 ran the call
-        if differences := decode_report(result.report).differences or stored:
+        report = decode_report(result.report)
+        if differences := report.differences or stored:
             return build_gap_error(*self._describe_stamps(result), differences)
-        if any(Undone.FILE in one.undone for one in outcomes):
+        if any(Undone.FILE in one.undone for one in outcomes) or (
+            result.reason == GAP and Undone.FILE in report.undone
+        ):
             cause = f"{self.name}() returned the name of a temporary file, which its worker deletes."
             return build_gap_error("Return swarm.File(path) instead of the path.", cause)
         return None

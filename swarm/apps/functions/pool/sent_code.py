@@ -136,7 +136,7 @@ class Router:
                 if (chosen := self._choose(draft)) is None:
                     self._postpone(key, draft.definition)
                 else:
-                    self._routes[key] = chosen
+                    self._routes[key] = [attrs.evolve(one, is_paid=self._options.reward_wei > 0) for one in chosen]
             except (ApiError, ConfigurationError, UnsupportedValue) as exc:  # the other calls need not repeat the work
                 self._routes[key] = exc
         if (routes := self._routes.get(key)) is None:
@@ -159,17 +159,6 @@ class Router:
                 call.route = attrs.evolve(call.route, labels=())
                 call.withdrawn = call.task_id
             self._client.cancel_tasks([str(call.task_id) for call in stranded])
-
-    def withdraw_outdated(self, calls: Sequence[PendingCall]) -> None:
-        """Replace the waiting calls whose bundle has since gained packages, so that they do not run twice."""
-        tasks = []
-        for call in calls:
-            task = call.task_id
-            if task is not None and task != call.withdrawn and call.route.refresh() is not call.route:
-                call.withdrawn = task
-                tasks.append(task)
-        if tasks:
-            self._client._cancel_waiting_tasks(tasks)
 
     def _postpone(self, key: int, definition: Definition) -> None:
         if key not in self._next_checks:

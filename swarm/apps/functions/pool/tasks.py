@@ -103,6 +103,7 @@ class TaskBuilder:
             code=route.code,
             max_per_worker=route.max_per_worker,
             confirms_errors=route.confirms_errors,
+            rejects_gaps=route.is_paid and not route.accepts_gaps,
             relays_output=route.relays_output,
             stamps=None if isinstance(route.stamps, ContentRef) else route.stamps,
             stamps_input=route.stamps if isinstance(route.stamps, ContentRef) else None,

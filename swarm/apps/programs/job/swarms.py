@@ -213,6 +213,8 @@ class OtherMachines(SharedSwarm):
             layout=self.layout,
             max_per_worker=self.census.limit,
             relays_output=True,
+            accepts_gaps=self._router.accepts_gaps,
+            is_paid=self.job_options.reward_wei > 0,
             bundle=bundle,
             relay=self._relay,
             own_modules=state.search.own_modules,

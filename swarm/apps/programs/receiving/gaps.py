@@ -103,6 +103,10 @@ class Gaps:
             return self._is_isolated(result)
         return index >= report.supervision.repeatable_from and not self._needs_host(report)
 
+    def is_tainted(self, version: ContentRef) -> bool:
+        """Return whether the results of a bundle's version are discarded, as far as their calls can be repeated."""
+        return version in self._tainted
+
     def judge_task(self, function: str, result: Result, bundle: Bundle, used: ContentRef) -> Obstacle | None:
         """Return the reason to discard a whole task. Otherwise, its calls may still have gaps."""
         report = read_environment(result) or EnvironmentReport(OWN_PYTHON)

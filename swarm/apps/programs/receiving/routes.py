@@ -11,7 +11,7 @@ from typing import Any, Final
 import attrs
 
 from swarm.apps.functions.pool.bundles import read_environment
-from swarm.apps.functions.pool.futures import CallFuture, force_cancel, succeed
+from swarm.apps.functions.pool.futures import CallFuture, fail, force_cancel, succeed
 from swarm.apps.functions.pool.routes import UNREADABLE, LocalRoute, Route
 from swarm.apps.functions.pool.sent_code import SentRoute
 from swarm.apps.functions.privacy.variables import Variables
@@ -101,6 +101,20 @@ class SentPickledRoute(PickledRoute, SentRoute):
     result_keys: tuple[str, ...] = attrs.field(default=(), repr=False)
     variables: Variables
     gaps: Gaps | None = None
+
+    @property
+    def is_stopped(self) -> bool:
+        return self.is_paid and self.gaps is not None and f"{self.name}()" in self.gaps.router.errors
+
+    @property
+    def is_outdated(self) -> bool:
+        if not self.is_paid or self.gaps is None or self.code is None:
+            return False
+        return self.gaps.is_tainted(self.code.bundle) and self.refresh() is not self
+
+    def refuse(self, future: CallFuture[Any]) -> None:
+        assert self.gaps is not None  # noqa: S101 -- see is_stopped
+        fail(future, self.gaps.router.errors[f"{self.name}()"].with_traceback(None))
 
     def find_missed_variable(self, result: Result) -> str | None:
         if not (self.variables.secret or self.variables.private or self.variables.doubtful):
