@@ -55,12 +55,12 @@ class Paid:
 
 
 @contextmanager
-def paying_on(hardhat: Hardhat, directory: Path) -> Iterator[Paid]:
+def paying_on(hardhat: Hardhat, directory: Path, *, exit_delay_s: int = 3600) -> Iterator[Paid]:
     """Deploy a contract, create a payer and enable interval mining."""
 
     async def set_up() -> Chain:
         async with open_rpc(hardhat.url) as rpc:
-            chain = await fresh_chain(rpc)
+            chain = await fresh_chain(rpc, exit_delay_s=exit_delay_s)
             await rpc.call("evm_setAutomine", False)
             await rpc.call("evm_setIntervalMining", BLOCK_MS)
             return chain

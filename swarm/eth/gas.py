@@ -26,9 +26,11 @@ OPEN_GAS: Final = 27_200
 TOP_UP_GAS: Final = 10_100
 PAYOUT_GAS: Final = 20_600
 CHANNEL_BASE_GAS: Final = 24_000
-#: The most tasks that a channel's first funding covers, and the number between later top-ups.
+#: The tasks that a channel's first funding lasts for, and the factor by which each early top-up multiplies them.
 OPEN_TASKS: Final = 192
-TOP_UP_TASKS: Final = 256
+TOP_UP_GROWTH: Final = 4
+#: The tasks between later top-ups, for a worker that completes one task a second.
+TOP_UP_TASKS: Final = 4_500
 #: The extra gas for the first payment to an empty account, such as a new worker's.
 NEW_ACCOUNT_GAS: Final = 25_000
 #: Where storage is charged by size, an account counts as this many slots.
@@ -128,10 +130,20 @@ def _estimate_channels(tasks: int, workers: int) -> Usage:
     channels = min(tasks, workers)
     if not channels:
         return Usage()
-    top_ups = max(0, -(-(tasks // channels - OPEN_TASKS) // TOP_UP_TASKS))
+    top_ups = _estimate_top_ups(tasks // channels)
     transactions = (1 + top_ups) * min(channels, 2) + 1  # workers need their fundings at different times
     return Usage(
         gas=channels * (OPEN_GAS + top_ups * TOP_UP_GAS + PAYOUT_GAS) + transactions * CHANNEL_BASE_GAS,
         transactions=transactions,
         data_bytes=channels * (top_ups + 2) * CHANNEL_BYTES,
     )
+
+
+def _estimate_top_ups(tasks: int) -> int:
+    """Estimate the top-ups of a channel whose worker completes this many tasks."""
+    top_ups = 0
+    covered = OPEN_TASKS
+    while covered < min(tasks, TOP_UP_TASKS):
+        top_ups += 1
+        covered *= TOP_UP_GROWTH
+    return top_ups + max(0, -(-(tasks - covered) // TOP_UP_TASKS))

@@ -10,6 +10,7 @@ A channel has at most one open funding. It specifies a target rather than an inc
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -24,7 +25,14 @@ from rendezvous.ledger.money.fundings import PAYEE
 from rendezvous.ledger.money.journal import add_intent
 from rendezvous.ledger.money.mark_paid import mark_vouchers_on_chain, mark_vouchers_paid
 from rendezvous.ledger.money.ops import AddIntent, AdoptVoucher, ChannelSeen, IntentKind, IntentState
-from rendezvous.ledger.policy.collateral import DEFAULT_PREFUNDED_TASKS, collateral_target_wei, estimate_share
+from rendezvous.ledger.policy.collateral import (
+    BASE_PREFUNDED_TASKS,
+    DEFAULT_PREFUNDED_TASKS,
+    PACE_WINDOW_S,
+    REFILL_DIVISOR,
+    collateral_target_wei,
+    estimate_share,
+)
 from rendezvous.ledger.state.rules import RECOVERIES
 from swarm.eth.vouchers import EMPTY_TASKS_ROOT, chain_task_id, next_tasks_root
 from swarm.ipfs.cid import parse_cid
@@ -40,6 +48,8 @@ AMOUNT_DIGITS: Final = 29
 ADOPTED: Final = 0
 #: Extra wait before finishing an exit, because the chain's clock may be behind ours.
 CLOSE_AFTER_S: Final = 60.0
+#: Sizing collateral takes many queries, so it is done once in this many tasks, until it covers fewer than that.
+REVIEW_TASKS: Final = BASE_PREFUNDED_TASKS // REFILL_DIVISOR
 
 CHANNEL: Final = Sql("""
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
@@ -86,9 +96,10 @@ _SET_ADOPTED_ROOT: Final = Sql("""
 INTENT_BY_KEY: Final = Sql("SELECT n, state FROM intents WHERE slot = :slot AND key = :key")
 RAISE_AMOUNT: Final = Sql("UPDATE intents SET amount_wei = :amount WHERE n = :n AND state = 'queued'")
 TASK_OF_VOUCHER: Final = Sql("SELECT task FROM vouchers WHERE payer = :payer AND payee = :payee AND n = :n")
+_VOUCHER: Final = Sql("SELECT at, cumulative_wei FROM vouchers WHERE payer = :payer AND payee = :payee AND n = :n")
 #: The other channels whose latest task is in this job, and that were funded since the job began.
 _FUNDED_FOR_JOB: Final = Sql("""
-    SELECT channels.target_wei, channels.owed_wei FROM channels
+    SELECT channels.target_wei, channels.owed_wei, vouchers.at, intents.state FROM channels
     CROSS JOIN vouchers CROSS JOIN tasks CROSS JOIN intents
     WHERE channels.payer = :payer AND channels.payee != :payee
         AND vouchers.payer = channels.payer AND vouchers.payee = channels.payee AND vouchers.n = channels.accepted
@@ -307,26 +318,50 @@ class Channels:
         """Return the total a channel should cover while its worker runs this task's job, or None if it has enough.
 
         A debt is always covered. Collateral beyond it is limited to what the job can still pay, less the collateral
-        that its other workers have yet to earn. Most calls return before the costlier queries.
+        that its other workers have yet to earn.
         """
         tx, reward_wei = self._tx, int(row.reward_wei)
-        target_for = partial(
-            collateral_target_wei, owed_wei=channel.owed_wei, held_wei=held_wei, budget=budget, reward_wei=reward_wei
-        )
-        if not reward_wei or target_for(live=budget) is None:
+        is_low = held_wei < channel.owed_wei + REVIEW_TASKS * reward_wei
+        # After a partial funding, early top-ups would move the rest of a short wallet into this channel.
+        is_review_due = channel.accepted % REVIEW_TASKS == 0 and channel.held_wei >= channel.target_wei
+        if not reward_wei or not (is_low or is_review_due):
             return None
-        forecast = forecast_rewards(tx, row)
         workers = len(tx.fleet.eligible(row.requirements, now=tx.now))
+        forecast = forecast_rewards(tx, row, least_pages=max(1, workers) * BASE_PREFUNDED_TASKS)
         share = min(
             estimate_share(forecast.expected, workers=workers, least=budget),
             estimate_share(forecast.limit, workers=workers, least=DEFAULT_PREFUNDED_TASKS),
         )
-        if target_for(live=share) is None:
+        target_for = partial(collateral_target_wei, owed_wei=channel.owed_wei, held_wei=held_wei, reward_wei=reward_wei)
+        if target_for(recent_wei=channel.owed_wei, live=share) is None:  # enough at any pace
             return None
-        others = tx.db.rows(_FUNDED_FOR_JOB, payer=self._payer, payee=channel.payee, job=row.job)
-        unearned_wei = sum(max(0, int(target_wei) - int(owed_wei)) for target_wei, owed_wei in others)
-        available = max(0, (forecast.limit * reward_wei - unearned_wei) // reward_wei)
-        return target_for(live=min(share, available))
+        available = max(0, (forecast.limit * reward_wei - self._sum_others_wei(channel, row)) // reward_wei)
+        return target_for(recent_wei=self._sum_recent_wei(channel), live=min(share, available))
+
+    def _sum_recent_wei(self, channel: ChannelRow) -> Wei:
+        """Return a channel's earnings in the pace window. Vouchers have no index by time, but are numbered in order."""
+        read_voucher = partial(self._tx.db.rows, _VOUCHER, payer=self._payer, payee=channel.payee)
+        numbers = range(1, channel.accepted + 1)
+        older = bisect_left(numbers, self._tx.now - PACE_WINDOW_S, key=lambda n: read_voucher(n=n)[0][0])
+        if not older:
+            return channel.owed_wei
+        ((_, cumulative_wei),) = read_voucher(n=older)
+        return channel.owed_wei - int(cumulative_wei)
+
+    def _sum_others_wei(self, channel: ChannelRow, row: TaskRow) -> Wei:
+        """Return the collateral that the other workers of this task's job have yet to earn.
+
+        A worker that has stopped earning counts like a new one. Otherwise the tasks that it has left behind would get
+        no collateral, and the remaining workers would wait for a deposit after every few tasks.
+        """
+        total_wei = 0
+        others = self._tx.db.rows(_FUNDED_FOR_JOB, payer=self._payer, payee=channel.payee, job=row.job)
+        for target_wei, owed_wei, earned_at, funding_state in others:
+            unearned_wei = max(0, int(target_wei) - int(owed_wei))
+            if earned_at < self._tx.now - PACE_WINDOW_S and funding_state == IntentState.DONE:
+                unearned_wei = min(unearned_wei, BASE_PREFUNDED_TASKS * int(row.reward_wei))
+            total_wei += unearned_wei
+        return total_wei
 
     def _cover_debt(self, channel: ChannelRow) -> None:
         """Request collateral for uncovered earnings, which accrue during a pending funding or after an exit.

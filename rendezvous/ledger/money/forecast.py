@@ -31,8 +31,8 @@ class Forecast:
     """A job's remaining rewards, including those of its unfinished tasks.
 
     Args:
-        expected: The number that it will pay if it grows as far as it may. An open job has no known end, so it is
-            expected to add as many tasks as it has completed.
+        expected: The number that it is likely to pay. An open job or a crawl has no known end, so it is expected to add
+            as many tasks as it has completed.
         limit: The number that its budget, its owner's allowance and its page limit permit.
     """
 
@@ -40,18 +40,31 @@ class Forecast:
     limit: int
 
 
-def forecast_rewards(tx: Transaction, row: TaskRow) -> Forecast:
-    """Forecast the job of a task that has a reward, assuming the same reward for its other tasks."""
+def forecast_rewards(tx: Transaction, row: TaskRow, *, least_pages: int) -> Forecast:
+    """Forecast the job of a task that has a reward, assuming the same reward for its other tasks.
+
+    A crawl is expected to find at least ``least_pages`` more pages, if its limits permit that.
+    """
     ((acceptance, is_open, rules, pages),) = tx.db.rows(_JOB, job=row.job)
     live, affordable = count_live_tasks(tx, row.job), _count_affordable(tx, row)
-    new_tasks = 0
+
+    def count_rewards(new_tasks: int) -> int:
+        refetches = estimate_refetches(live + new_tasks) if acceptance == "spot-check" else 0
+        return live + min(affordable, new_tasks + refetches)
+
+    expected_tasks = 0
+    permitted_tasks = 0
     if is_open:
-        new_tasks = int(tx.db.rows(_COMPLETED, job=row.job)[0][0])
+        expected_tasks = permitted_tasks = _count_completed(tx, row)
     elif rules is not None and live:
-        new_tasks = max(0, msgspec.json.decode(rules, type=CrawlRules).max_pages - pages)
-    refetches = estimate_refetches(live + new_tasks) if acceptance == "spot-check" else 0
-    expected = live + min(affordable, new_tasks + refetches)
-    return Forecast(expected=expected, limit=live + affordable if rules is None else expected)
+        permitted_tasks = max(0, msgspec.json.decode(rules, type=CrawlRules).max_pages - pages)
+        expected_tasks = min(permitted_tasks, max(least_pages, _count_completed(tx, row)))
+    limit = live + affordable if rules is None else count_rewards(permitted_tasks)
+    return Forecast(expected=count_rewards(expected_tasks), limit=limit)
+
+
+def _count_completed(tx: Transaction, row: TaskRow) -> int:
+    return int(tx.db.rows(_COMPLETED, job=row.job)[0][0])
 
 
 def _count_affordable(tx: Transaction, row: TaskRow) -> int:

@@ -24,10 +24,10 @@ class GeneratedSite:
     def __init__(self, pages: int, links: int, page_kb: int) -> None:
         rng = random.Random(0)
         self._titles = [f"{rng.choice(WORDS)} {WORDS[n // len(WORDS)]} {WORDS[n % len(WORDS)]}" for n in range(pages)]
-        paths = ["/index.html", *(f"/articles/{title.replace(' ', '-')}" for title in self._titles[1:])]
-        self._numbers = {path: number for number, path in enumerate(paths)}
+        self.paths = ["/index.html", *(f"/articles/{title.replace(' ', '-')}" for title in self._titles[1:])]
+        self._numbers = {path: number for number, path in enumerate(self.paths)}
         self._links = [
-            f'<li><a href="{path}">{title}</a></li>' for path, title in zip(paths, self._titles, strict=True)
+            f'<li><a href="{path}">{title}</a></li>' for path, title in zip(self.paths, self._titles, strict=True)
         ]
         self._paragraphs = [
             f'<p class="text"><em>{rng.choice(WORDS)}</em> {" ".join(rng.choices(WORDS, k=25))}.</p>'

@@ -19,6 +19,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from scripts.bench.crawling.generated import GeneratedSite
 from scripts.bench.crawling.server import MANUAL
 from scripts.dev.in_venv import ROOT
 
@@ -101,6 +102,8 @@ def serve(workload: Workload, scheme: str, directory: Path) -> Iterator[Site]:
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=ROOT) as process:
         port = int(process.stdout.readline())
         paths = [f"{number}/{name}" for number, name in enumerate(islice(cycle(names), workload.listed))]
+        if workload.generated and workload.listed:
+            paths = [path.removeprefix("/") for path in GeneratedSite(*workload.generated).paths]
         urls = [f"{scheme}://{host}:{port}/{path}" for host, path in zip(cycle(hosts), paths or ["index.html"])]
         yield Site(workload=workload, urls=urls, pages=pages, ca_file=ca_file, process=process)
 

@@ -87,6 +87,14 @@ def test_only_earned_rewards_are_deposited_beyond_the_page_limit(world: World) -
     assert list_targets(world) == [21, 19, 1, 2]
 
 
+@pytest.mark.slow
+def test_small_crawl_with_a_high_page_limit_needs_one_deposit(world: World) -> None:
+    start_crawl(world)
+    for _ in range(190):
+        fetch(world, ALICE)
+    assert list_targets(world) == [257]
+
+
 def test_crawl_without_links_gets_no_spare_collateral(world: World) -> None:
     start_crawl(world)
     fetch(world, ALICE, links=0)
@@ -119,7 +127,7 @@ def test_collateral_of_an_open_job_grows_with_its_earnings(world: World) -> None
         do_task(world)
         if finish_fundings(world):
             observe(world, locked=channel(world).target_wei)
-    assert list_targets(world) == [1, 3, 5, 7, 11, 15, 21, 29, 39, 53, 75, 101, 139]
+    assert list_targets(world) == [1, 3, 5, 9, 15, 25, 41, 67, 107, 171]
 
 
 def test_worker_that_declines_vouchers_gets_only_the_other_tasks(world: World) -> None:

@@ -6,15 +6,21 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rendezvous.ledger.policy.budget import grow_budget
-from rendezvous.ledger.policy.collateral import collateral_target_wei, estimate_share
+from rendezvous.ledger.policy.collateral import PACE_WINDOW_S, collateral_target_wei, estimate_share
 
 REWARD = 10**15
 
 
+def find_target(*, owed: int, held: int, recent: int, live: int = 10**6) -> int | None:
+    """Apply the rule to amounts that are given in rewards."""
+    target_wei = collateral_target_wei(
+        owed_wei=owed * REWARD, held_wei=held * REWARD, recent_wei=recent * REWARD, reward_wei=REWARD, live=live
+    )
+    return None if target_wei is None else target_wei // REWARD
+
+
 def test_newcomer_is_funded_for_a_few_hundred_tasks() -> None:
-    target = collateral_target_wei(owed_wei=REWARD, held_wei=0, budget=16, reward_wei=REWARD, live=10_000)
-    assert target == 257 * REWARD
+    assert find_target(owed=1, held=0, recent=1) == 257
 
 
 def test_share_is_an_equal_part_of_the_remaining_tasks() -> None:
@@ -25,56 +31,61 @@ def test_share_is_an_equal_part_of_the_remaining_tasks() -> None:
 
 
 def test_collateral_is_capped_by_remaining_tasks() -> None:
-    assert collateral_target_wei(owed_wei=REWARD, held_wei=0, budget=16, reward_wei=REWARD, live=2) == 3 * REWARD
-    assert collateral_target_wei(owed_wei=REWARD, held_wei=0, budget=16, reward_wei=REWARD, live=0) == REWARD
+    assert find_target(owed=1, held=0, recent=1, live=2) == 3
+    assert find_target(owed=1, held=0, recent=1, live=0) == 1
+    assert find_target(owed=1_000, held=1_000, recent=1_000, live=100) == 1_100
 
 
-def test_channel_is_topped_up_when_half_is_used() -> None:
-    def target_for(held: int) -> int | None:
-        return collateral_target_wei(
-            owed_wei=10 * REWARD, held_wei=held * REWARD, budget=16, reward_wei=REWARD, live=100
-        )
-
-    assert collateral_target_wei(owed_wei=0, held_wei=1, budget=1, reward_wei=3, live=1) is None, "in whole wei"
-    assert target_for(18) is None
-    assert target_for(17) == 110 * REWARD
+def test_channel_is_topped_up_when_less_than_a_quarter_remains() -> None:
+    assert collateral_target_wei(owed_wei=0, held_wei=0, recent_wei=0, reward_wei=3, live=1) is None, "in whole wei"
+    assert find_target(owed=10, held=35, recent=10, live=100) is None
+    assert find_target(owed=10, held=34, recent=10, live=100) == 110
+    assert find_target(owed=1_000, held=6_000, recent=1_000) is None
+    assert find_target(owed=1_000, held=5_999, recent=1_000) == 21_000
 
 
-def test_collateral_grows_with_earnings_up_to_max_budget() -> None:
-    def target_for(owed: int, *, budget: int = 16, live: int = 10_000) -> int | None:
-        return collateral_target_wei(
-            owed_wei=owed * REWARD, held_wei=owed * REWARD, budget=budget, reward_wei=REWARD, live=live
-        )
-
-    assert target_for(2, budget=256) == (2 + 256) * REWARD
-    assert target_for(2, budget=257) == (2 + 257) * REWARD
-    assert target_for(13) == (13 + 260) * REWARD
-    assert target_for(25) == (25 + 500) * REWARD
-    assert target_for(26) == (26 + 512) * REWARD
-    assert target_for(64, live=100) == 164 * REWARD
+@pytest.mark.parametrize(("recent", "collateral"), [(0, 256), (12, 256), (13, 260), (5_000, 100_000)])
+def test_collateral_follows_recent_earnings(recent: int, collateral: int) -> None:
+    assert find_target(owed=50_000, held=50_000, recent=recent) == 50_000 + collateral
 
 
-def test_small_job_needs_one_deposit() -> None:
-    held, deposits, budget, accepted = 0, 0, 16, 0
-    for done in range(1, 191):
-        accepted += 1
-        if grow_budget(budget, accepted) != budget:
-            budget, accepted = grow_budget(budget, accepted), 0
-        target = collateral_target_wei(owed_wei=done, held_wei=held, budget=budget, reward_wei=1, live=10_000)
-        if target is not None:
-            held, deposits = target, deposits + 1
-    assert deposits == 1
+def test_cheap_tasks_do_not_earn_collateral_for_expensive_ones() -> None:
+    target = collateral_target_wei(owed_wei=10_000, held_wei=10_000, recent_wei=10_000, reward_wei=REWARD, live=10**6)
+    assert target == 10_000 + 256 * REWARD
+
+
+@pytest.mark.parametrize("tasks_per_s", [1, 20, 500])
+@pytest.mark.parametrize("finality_s", [14, 180, 19 * 60])
+def test_worker_at_a_steady_pace_never_waits(tasks_per_s: int, finality_s: int) -> None:
+    recent = int(tasks_per_s * PACE_WINDOW_S)
+    owed = recent
+    held = find_target(owed=owed, held=owed, recent=recent, live=10**9)
+    target = None
+    final_at = 0
+    for now in range(4 * 3_600):
+        owed += tasks_per_s
+        assert owed <= held
+        if target is None:
+            target = find_target(owed=owed, held=held, recent=recent, live=10**9)
+            final_at = now + finality_s
+        elif now >= final_at:
+            held = target
+            target = None
 
 
 @pytest.mark.slow
 @given(
-    st.integers(0, 10**24), st.integers(0, 10**24), st.integers(1, 1_000), st.integers(1, 10**20), st.integers(0, 10**6)
+    st.integers(0, 10**24),
+    st.integers(0, 10**24),
+    st.integers(0, 10**24),
+    st.integers(1, 10**20),
+    st.integers(0, 10**6),
 )
-def test_target_covers_debt_and_stays_within_limits(owed: int, held: int, budget: int, reward: int, live: int) -> None:
-    target = collateral_target_wei(owed_wei=owed, held_wei=held, budget=budget, reward_wei=reward, live=live)
+def test_target_covers_debt_and_stays_within_limits(owed: int, held: int, recent: int, reward: int, live: int) -> None:
+    target = collateral_target_wei(owed_wei=owed, held_wei=held, recent_wei=recent, reward_wei=reward, live=live)
     if target is None:
         assert held >= owed
     else:
         assert held < target
-        assert owed <= target <= owed + max(budget * reward, 256 * reward, min(20 * owed, 512 * reward))
+        assert owed <= target <= owed + max(256 * reward, 20 * recent)
         assert target <= owed + live * reward

@@ -55,6 +55,7 @@ from rendezvous.ledger.policy.retry import RetryRules
         (budget.MAX_BUDGET, 512),
         (budget.MIN_BUDGET, 1),
         (collateral.DEFAULT_PREFUNDED_TASKS, 16),
+        (collateral.PACE_WINDOW_S, 300.0),
         (collateral.EARNINGS_MULTIPLE, 20),
         (egress.IPV4_BITS, 24),
         (egress.IPV6_BITS, 48),

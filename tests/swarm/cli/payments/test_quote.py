@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from swarm.eth.gas import path_a_gas, path_b_gas
+from swarm.eth.gas import NEW_ACCOUNT_GAS, path_a_gas, path_b_gas
 from swarm.eth.job_costs import PaidJob, find_warnings
 from swarm.protocol.refetches import estimate_refetches
 from swarm.wire import AccountView
@@ -97,6 +97,8 @@ def test_quote_scales_the_gas_for_new_storage(api: FakeApi, capsys: pytest.Captu
 
 def test_gas_estimates_match_measurements() -> None:
     assert path_b_gas(10_000, workers=50) == pytest.approx(10_000 * 294, rel=0.03)  # see docs/reference/gas-costs.md
+    with_new_accounts = path_b_gas(15_000, workers=3) + 3 * NEW_ACCOUNT_GAS
+    assert with_new_accounts == pytest.approx(15_000 * 34, rel=0.05)  # see scripts/bench/channels
 
 
 def test_refetch_estimate_falls_to_one_in_twenty() -> None:
