@@ -12,6 +12,7 @@ from swarm.cli.base import LazyGroup
 #: Command name → import path. Commands are imported on demand.
 COMMANDS: Final = {
     "python": "swarm.cli.jobs.python:python",
+    "each": "swarm.cli.jobs.each:each",
     "hosts": "swarm.cli.network.hosts:hosts",
     "try": "swarm.cli.crawling.try_pages:try_pages",
     "crawl": "swarm.cli.crawling.crawl:crawl",
@@ -51,7 +52,8 @@ COMMANDS: Final = {
 def cli() -> None:
     """Run Python programs and web crawls on a peer-to-peer task swarm.
 
-    To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'.
+    To run a program that uses multiprocessing, concurrent.futures or joblib, use 'swarm python SCRIPT'. To run a
+    shell command for each of many files, use 'swarm each'.
 
     To use machines that you can log in to, run 'swarm hosts add HOST' once, and then 'swarm python --on HOST SCRIPT'.
     To share machines with other people, run 'swarm-root run --share' on one, and the 'swarm-worker LINK --accept-code'

@@ -8,7 +8,7 @@ from swarm.apps.crawler.jobs.options import SECTIONS
 from swarm.system.process.command_line import HelpSections
 
 COMMAND_SECTIONS: Final[HelpSections] = {
-    "Programs": ("python", "hosts"),
+    "Programs": ("python", "each", "hosts"),
     "Jobs and tasks": (
         *("ls", "show", "search", "watch", "why", "results", "publish"),
         *("pause", "resume", "cancel", "retry", "rm"),
@@ -22,6 +22,7 @@ COMMAND_SECTIONS: Final[HelpSections] = {
 COMMON_OPTIONS: Final = {
     "python": "--local --with-local --read --files --resume --dry-run --env --trust-results --label --trusted-only "
     "--reward --budget",
+    "each": "--files --read -0 --dry-run --detach --force --overwrite --timeout --cores --label --reward --budget",
     "try": "-e --each --auto --example --markdown --jsonld --links --render --wait-for -H --cookie --format",
     "crawl": "-e --each --auto --markdown -o --next --detail --detail-extract --include --max-pages --render --rate",
     "submit": "-e --each --auto --markdown -o --url-column --render -H --rate --name --wait --detach",

@@ -31,6 +31,7 @@ from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.output import output_options, target_of, without_ids
 from swarm.cli.output import show_live
 from swarm.cli.progress import progress_shown
+from swarm.cli.references import latest_job
 from swarm.cli.results.archives import (
     DEFAULT_NODE,
     DEFAULT_TIMEOUT_S,
@@ -75,6 +76,7 @@ MAX_NAME_CHARS: Final = 150
         ("export for Excel", "swarm results -f excel -o titles.csv"),
         ("list failures and their reasons", "swarm results --failed | jq -c 'select(._reason)'"),
         ("save the fetched pages", "swarm results JOB --bodies pages/ --by-url -o pages.jsonl"),
+        ("save the outputs of swarm each", "swarm results JOB --into ."),
         ("save the whole job as one verifiable archive", "swarm results JOB -o job.car"),
         ("read an archive without a root", "swarm results job.car -o titles.csv"),
         ("write a file for each scheduled run", "swarm results shop --follow -o 'shop-{date}.csv'"),
@@ -86,6 +88,8 @@ MAX_NAME_CHARS: Final = 150
 @click.option("--changed", is_flag=True, help="Omit unchanged pages of a crawl that used --since.")
 @click.option("--bodies", metavar="DIRECTORY", help="Save each response body to a file named after its CID.")
 @click.option("--by-url", is_flag=True, help="Name the --bodies files after their URL and content type instead.")
+@click.option("--into", metavar="DIRECTORY", help="Wait for a job of swarm each, and save its outputs here.")
+@click.option("--overwrite", is_flag=True, help="With --into, let outputs replace existing files, other than inputs.")
 @click.option(
     "--follow",
     is_flag=True,
@@ -109,6 +113,8 @@ def results(
     bodies: str | None,
     by_url: bool,
     follow: bool,
+    into: str | None = None,
+    overwrite: bool = False,
     accept: bool = False,
     ipfs: str = DEFAULT_NODE,
     ipfs_timeout_s: float = DEFAULT_TIMEOUT_S,
@@ -120,6 +126,8 @@ def results(
 
     Without -o, prints the rows available now. With -o, waits for the job to finish, and resumes an interrupted export.
     """
+    if into is not None:
+        return _save_outputs(job, into, [output, output_format, bodies, follow], overwrites=overwrite)
     if by_url and bodies is None:
         raise ConfigurationError("--by-url requires --bodies", hint="example: swarm results --bodies pages/ --by-url")
     if accept and follow:
@@ -140,6 +148,18 @@ def results(
             return write_job(client, run, run_target, output_format, bodies, name=run, **flags)
 
         return _follow(client, job, output, write)
+
+
+def _save_outputs(job: str | None, directory: str, other_outputs: list[object], *, overwrites: bool) -> int:
+    from swarm.cli.jobs.each_run import save_job  # other exports need none of its imports
+
+    if any(other_outputs):
+        raise ConfigurationError("--into cannot be used with -o, --format, --bodies or --follow")
+    with connect() as client, clean_up_on_signals():
+        job = latest_job(client, job)
+        with expect_job(client, job):
+            client.job(job)
+        return save_job(client, job, Path(directory), overwrites=overwrites)
 
 
 def _follow(client: Client, schedule: str, output: str, write: Callable[[str, str], int]) -> int:

@@ -139,6 +139,13 @@ class Feed:
         assert self._outcomes is not None  # noqa: S101 -- its reader is alive
         return self._outcomes.pop(number)
 
+    def take_finished(self, *, waits: bool) -> dict[int, object]:
+        """Remove and return the outcomes of all finished calls. With ``waits``, there is at least one."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._outcomes or not waits)
+            outcomes, self._outcomes = self._outcomes or {}, {}
+        return outcomes
+
     def discard_outcomes(self) -> None:
         """Keep no outcomes, but let the calls run. A finalizer may call this at any time."""
         self._outcomes = None

@@ -54,7 +54,8 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
     paid_job = PaidJob.growing(
         "call", reward_wei=options.reward_wei, budget_wei=options.budget_wei, settle=options.settle
     )
-    for warning in find_warnings(paid_job, client.account(), channel_option='settle="channel"'):
+    option = "--settle channel" if options.interface == "command line" else 'settle="channel"'
+    for warning in find_warnings(paid_job, client.account(), channel_option=option):
         POOL_LOG.warning("%s", warning)
 
 

@@ -1,0 +1,255 @@
+"""The commands of a run: the files and programs that each gets, and the checks that precede the first one."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import re
+import shutil
+import stat
+import subprocess
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+from swarm.apps.each.running import SHELL, Command, Source
+from swarm.apps.each.templates import VARIABLES, Template, expand
+from swarm.apps.functions.code.conda import find_program_environment
+from swarm.apps.functions.code.installed import Installed
+from swarm.apps.functions.privacy.files import check_file, refuse_secret_files
+from swarm.apps.functions.privacy.known import list_secrets
+from swarm.apps.functions.privacy.search import search_data
+from swarm.apps.functions.programs import read_script
+from swarm.content.environment import MACHINE_VARIABLES
+from swarm.content.layout import find_root
+from swarm.errors import ConfigurationError, GapError
+from swarm.system.text.shell import quote
+
+#: Each machine has its own.
+_SYSTEM_DIRECTORIES: Final = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr")
+_VARIABLE: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
+_NAME: Final = re.compile(r"[\w.+-]+")
+_ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
+
+
+class Plan:
+    """A template with its options.
+
+    Args:
+        read: The paths of ``--read``.
+        files: The directories of ``--files``.
+        variables: The names of the environment variables to send.
+        is_local: The commands run on this machine, so nothing is sent.
+
+    Attributes:
+        common: The files that every command gets: those of ``read``, and the project's programs.
+        programs: The programs that a worker must find, each with its path here, if it has one.
+        installed: The conda environments that have any programs.
+
+    Raises:
+        ConfigurationError: An option is invalid, or workers would lack something.
+    """
+
+    def __init__(
+        self,
+        template: Template,
+        *,
+        read: Sequence[str],
+        files: Sequence[str],
+        variables: Sequence[str],
+        is_local: bool,
+        accepts_gaps: bool,
+        is_compared: bool,
+    ) -> None:
+        self.template: Final = template
+        self.is_local: Final = is_local
+        self.accepts_gaps: Final = accepts_gaps
+        self._is_compared: Final = is_compared
+        self._roots: Final = sorted(set(map(os.path.relpath, files)))
+        self._read: Final = sorted(set(map(os.path.relpath, read)))
+        self._check_paths()
+        own = [os.path.normpath(name) for name in template.programs if "/" in name and _is_own_file(name)]
+        self.common: Final = _select_outermost([*self._read, *own])
+        self.programs: Final = _find_programs(template)
+        scripts = " ".join([template.text, *map(read_script, self.common)])
+        names = {*_NAME.findall(scripts), *self.programs}
+        self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
+        self.variables: Final = {name: _read_variable(name) for name in variables}
+        self._search_path: Final = self.installed.list_programs() if self.installed and not is_local else ()
+        if not is_local:
+            self._check_sent(scripts)
+        used = [*self.common, *filter(None, self.programs.values())]
+        used += sorted(f"{environment.prefix}/conda-meta" for environment in self.installed.environments)
+        values = {name: os.environ.get(name) for name in (*_VARIABLE.findall(scripts), *variables)}
+        self._version: Final = _digest([values, self._roots, accepts_gaps, *_list_stamps(used)])
+
+    def build_command(self, argument: str, number: int, is_known: Callable[[str], bool]) -> Command:
+        """Return an input's command. Its sources have no content yet.
+
+        Args:
+            argument: The input. If it is a file, the command gets its relative path.
+            number: Counts the inputs from 1.
+            is_known: Returns whether an earlier command has the same input.
+        """
+        is_path = os.path.isfile(argument) or (os.path.isdir(argument) and not _contains(argument, "."))
+        if os.path.isdir(argument) and not (is_path or self.accepts_gaps):
+            hint = f"list only files or subdirectories, as with find -type f\n{_ACCEPT_HINT}"
+            raise GapError(
+                f"the input {quote(argument)} contains the working directory, so it is not copied", hint=hint
+            )
+        if is_path and os.path.isabs(argument):
+            argument = os.path.relpath(argument)
+        own = [os.path.normpath(argument)] if is_path else []
+        values = self.template.list_values(argument, number)
+        paths = _select_outermost([*self.common, *own])
+        words = [expand(word, values) for word in (*self.template.arguments, *self.template.targets)]
+        variables = {VARIABLES[name]: value for name, value in values.items()} | self.variables
+        return Command(
+            number=number,
+            argument=os.fsencode(argument),
+            slot=_digest([self.template.text, argument, values, is_known(argument) and number]),
+            version=_digest([self._version, *_list_stamps(own)]),
+            script=os.fsencode(self.template.build_script(values, is_path=is_path)),
+            variables={os.fsencode(name): os.fsencode(value) for name, value in variables.items()},
+            roots=tuple(map(os.fsencode, self._roots)),
+            directories=tuple(map(os.fsencode, self._list_directories(words))),
+            sources=tuple(map(self._describe_source, paths)),
+            programs=tuple(self.programs),
+            search_path=self._search_path,
+            origin=os.getcwdb() if self.is_local else b"",
+            accepts_gaps=self.accepts_gaps,
+            is_compared=self._is_compared,
+        )
+
+    def check_command(self, command: Command, is_replaceable: Callable[[str], bool]) -> None:
+        """Raise ``ConfigurationError`` if a command would send a secret, or names a file that it would not get.
+
+        ``is_replaceable`` returns whether an existing file may be an output.
+        """
+        paths = [os.fsdecode(source.path) for source in command.sources]
+        if not self.is_local:
+            _refuse_secret_text(command.argument, f"input {command.number}")
+            for path in paths:
+                if path not in self.common:
+                    self._refuse_secret_files(path)
+        if self.accepts_gaps:
+            return
+        values = self.template.list_values(os.fsdecode(command.argument), command.number)
+        for word in (*self.template.arguments, *self.template.targets):
+            if word in values:  # a part of the input's name may match a file by chance
+                continue
+            name = expand(word.rpartition("=")[2], values)
+            if os.path.isabs(name):
+                self._check_absolute(os.path.normpath(name))
+            elif ("." in name or "/" in name) and os.path.exists(name):
+                self._check_relative(os.path.normpath(name), paths, is_replaceable)
+
+    def _check_absolute(self, path: str) -> None:
+        is_provided = self.is_local or find_root(path, [*_SYSTEM_DIRECTORIES, *self.installed.mounts])
+        if not is_provided and os.path.dirname(path) != "/" and os.path.isdir(os.path.dirname(path)):
+            hint = f"use a relative path, with --read or --files\n{_ACCEPT_HINT}"
+            raise GapError(f"the command names {quote(path)}, which workers do not have", hint=hint)
+
+    def _check_relative(self, path: str, sent: Sequence[str], is_replaceable: Callable[[str], bool]) -> None:
+        is_parent = any(find_root(one, [path]) for one in (*sent, *self._roots))
+        if path == "." or is_parent or find_root(path, sent):
+            return
+        remedy = "to write it, name its directory with --files"
+        if "." in self._roots or find_root(path, self._roots):
+            if os.path.isdir(path) or is_replaceable(path):
+                return
+            remedy = "to replace it, add --overwrite"
+        hint = f"to read it, add --read {quote(path)}\n{remedy}\n{_ACCEPT_HINT}"
+        raise GapError(f"the command names {quote(path)}, but gets only its input", hint=hint)
+
+    def _check_paths(self) -> None:
+        for root in self._roots:
+            if find_root(root, [".."]) or (os.path.lexists(root) and not os.path.isdir(root)):
+                raise ConfigurationError(f"--files takes a directory within the working directory, not {quote(root)}")
+        for path in self._read:
+            if not os.path.exists(path):
+                raise ConfigurationError(f"--read {quote(path)}: no such file or directory")
+            if any(_contains(path, one) for one in (".", *self._roots)):
+                hint = "name only the files and directories that the command reads, and keep the outputs elsewhere"
+                raise ConfigurationError(f"--read {quote(path)} has the working directory or the outputs", hint=hint)
+
+    def _check_sent(self, scripts: str) -> None:
+        _refuse_secret_text(os.fsencode(self.template.text), "the command")
+        for path in self.common:
+            self._refuse_secret_files(path)
+        provided = {*MACHINE_VARIABLES, *self.variables, *self.installed.list_variables(), "SWARM_CHECKPOINT"}
+        for name in _VARIABLE.findall(scripts):
+            if name in os.environ and name not in provided and f"{name}=" not in scripts and not self.accepts_gaps:
+                hint = f"to send it, add --env {name}\n{_ACCEPT_HINT}"
+                raise GapError(f"the command reads the variable {name}, which is not sent", hint=hint)
+
+    def _refuse_secret_files(self, path: str) -> None:
+        if os.path.isdir(path):
+            try:
+                refuse_secret_files(Path(path))
+            except ConfigurationError as exc:
+                raise ConfigurationError(str(exc), hint="move them out of it; to send one, use --read FILE") from None
+        elif path not in self._read and (reason := check_file(Path(path), list_secrets())):
+            hint = f"to let the workers' owners see it, add --read {quote(path)}"
+            raise ConfigurationError(f"{quote(path)} was not sent, because {reason}", hint=hint)
+
+    def _list_directories(self, words: Iterable[str]) -> list[str]:
+        """Return the existing directories of outputs that a command names, or in which it names a file."""
+        paths = {os.path.normpath(word.rpartition("=")[2]) for word in words} if self._roots else set()
+        found = (one for path in paths for one in (path, os.path.dirname(path)) if os.path.isdir(one))
+        inside = (one for one in found if "." in self._roots or find_root(one, self._roots))
+        return sorted({one for one in inside if not find_root(one, ["", "..", *self.common])})
+
+    def _describe_source(self, path: str) -> Source:
+        status = os.stat(path)
+        return Source(os.fsencode(path), None, stat.S_IMODE(status.st_mode), status.st_mtime_ns, path in self._read)
+
+
+def _contains(directory: str, path: str) -> bool:
+    return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(directory))
+
+
+def _select_outermost(paths: Sequence[str]) -> list[str]:
+    return [path for path in sorted(set(paths)) if not find_root(os.path.dirname(path), paths)]
+
+
+def _is_own_file(name: str) -> bool:
+    return not os.path.isabs(name) and os.path.isfile(name)
+
+
+def _find_programs(template: Template) -> dict[str, str | None]:
+    """Return the programs that this machine has, and the first in any case. Other words may not be programs."""
+    programs = {}
+    for index, name in enumerate(template.programs):
+        if (_is_own_file(name) and "/" in name) or not re.fullmatch(r"[\w./+-]+", name):
+            continue
+        found = subprocess.run([SHELL, "-c", 'command -v "$0"', name], capture_output=True, check=False).stdout
+        if b"/" in found or not (found or index or re.search(rf"{re.escape(name)}\s*\(\)", template.text)):
+            programs[name] = shutil.which(name)
+    return programs
+
+
+def _read_variable(name: str) -> str:
+    if name not in os.environ:
+        raise ConfigurationError(
+            f"--env {name.partition('=')[0]}: no such variable", hint="export it, and pass its name"
+        )
+    return os.environ[name]
+
+
+def _refuse_secret_text(text: bytes, subject: str) -> None:
+    if finding := next(search_data(text, list_secrets()), None):
+        hint = "to let the workers' owners see it, put it in a variable, and use --env NAME"
+        raise ConfigurationError(f"{subject} has {finding}, so it was not sent", hint=hint)
+
+
+def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
+    for top in paths:
+        below = (f"{parent}/{name}" for parent, _, names in os.walk(top, followlinks=True) for name in names)
+        for path in sorted(below) if os.path.isdir(top) else [top]:
+            status = os.stat(path)
+            yield path, status.st_size, status.st_mtime_ns
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(ascii(value).encode()).hexdigest()[:32]

@@ -1,0 +1,190 @@
+"""The function that runs one command, in a directory that has only its files. Sandboxes import this module."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from swarm.apps.functions.privacy.names import check_private
+from swarm.content.layout import find_root
+from swarm.content.serialization.files import File
+from swarm.system.process.retention import delete_tree
+from swarm.system.text import shell
+
+SHELL: Final = "/bin/sh"
+#: A larger output is returned as a file of its own.
+_MAX_INLINE_BYTES: Final = 8_000
+_MAX_ERROR_BYTES: Final = 2_000
+#: The shell's exit code for a program that it cannot find.
+_NOT_FOUND: Final = 127
+#: The directories of the last command's large outputs, which the worker reads after that call has returned.
+_returned: Final[list[str]] = []
+
+Content = bytes | File
+#: The standard output, the end of the error output, and the path, content and executable bit of each output file.
+Outcome = tuple[Content, bytes, list[tuple[bytes, Content, bool]]]
+
+
+class Source(msgspec.Struct, frozen=True):
+    """A file or a directory that a command gets. Paths are bytes, because they need not be valid UTF-8."""
+
+    path: bytes
+    #: The content itself, the index of an upload, or None for the original on this machine.
+    content: bytes | int | None
+    mode: int
+    modified_ns: int
+    #: It is one of the paths of ``--read``, which are linked instead of copied.
+    is_shared: bool
+
+
+class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One input's command. It has all that a later reader of its result needs, and is stored with its task."""
+
+    number: int
+    argument: bytes
+    #: Identifies the command across runs.
+    slot: str
+    #: Changes with the command's files and programs.
+    version: str
+    script: bytes
+    variables: dict[bytes, bytes]
+    #: The directories of ``--files``.
+    roots: tuple[bytes, ...] = ()
+    #: Those below them that must exist too.
+    directories: tuple[bytes, ...] = ()
+    #: None of them is within another.
+    sources: tuple[Source, ...] = ()
+    #: The programs that it needs, and the directories that come first on ``PATH``.
+    programs: tuple[str, ...] = ()
+    search_path: tuple[str, ...] = ()
+    #: The user's working directory, if the command runs on the same machine.
+    origin: bytes = b""
+    accepts_gaps: bool = False
+    #: Spot checks compare its result, which must therefore omit the error output.
+    is_compared: bool = False
+
+
+class CommandFailed(Exception):
+    """A command's failure. Its first line is the cause, and the others are the end of its error output."""
+
+
+class MissingProgram(ImportError):
+    """A worker lacks a program. As for a missing module, another worker gets the call."""
+
+
+def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
+    """Run an encoded ``Command``. Lists of tasks show the title.
+
+    Raises:
+        CommandFailed: It has failed, or has written a file that cannot be returned.
+        MissingProgram: This worker cannot run it.
+    """
+    command = msgspec.msgpack.decode(data, type=Command)
+    while _returned:
+        delete_tree(Path(_returned.pop()))
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as top:
+        depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
+        directory = os.path.join(top, "files", *["work"] * depth)
+        _prepare_files(command, uploads, directory)
+        before = dict(_list_files(f"{top}/files"))
+        errors = _run_script(command, directory, top)
+        outputs = []
+        for file, stamp in sorted(set(_list_files(f"{top}/files")) - before.items()):
+            path = os.path.relpath(file, directory)
+            problem = check_output(path, list(map(os.fsdecode, command.roots)))
+            if file in before:
+                problem = "it is an input, so write to another file"
+            elif not stat.S_ISREG(stamp[0]):
+                problem = "it is not a regular file"
+            if problem is None:
+                outputs.append((os.fsencode(path), _take_content(file), bool(stamp[0] & stat.S_IXUSR)))
+            elif not command.accepts_gaps:
+                raise CommandFailed(f"cannot return {shell.quote(path)}: {problem}")
+        return _take_content(f"{top}/output"), b"" if command.is_compared else errors, outputs
+
+
+def check_output(path: str, roots: Sequence[str]) -> str | None:
+    """Return why a normalized relative path is not allowed as an output, or None."""
+    root = "." if "." in roots else find_root(os.path.dirname(path), roots)
+    if path.startswith("../"):
+        return "it is outside the working directory"
+    if root is None:
+        return f"it needs --files {shell.quote(path.partition('/')[0] if '/' in path else '.')}"
+    return next(filter(None, map(check_private, path.removeprefix(f"{root}/").split("/"))), None)
+
+
+def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) -> None:
+    os.makedirs(directory)
+    for path in (*command.roots, *command.directories):
+        os.makedirs(os.path.join(directory, os.fsdecode(path)), exist_ok=True)
+    for source in command.sources:
+        target = Path(os.path.normpath(os.path.join(directory, os.fsdecode(source.path))))
+        target.parent.mkdir(parents=True, exist_ok=True)
+        if isinstance(source.content, bytes):
+            target.write_bytes(source.content)
+        else:
+            original = os.fsdecode(os.path.join(command.origin, source.path))
+            stored = Path(original) if source.content is None else uploads[source.content]
+            if source.is_shared:
+                target.symlink_to(stored)
+                continue
+            _copy(stored, target)  # programs such as gzip refuse links
+        target.chmod(source.mode | stat.S_IWUSR)
+        os.utime(target, ns=(source.modified_ns, source.modified_ns))
+
+
+def _copy(source: Path, target: Path) -> None:
+    if not source.is_dir():
+        shutil.copy2(source, target)
+        return
+    target.mkdir(exist_ok=True)
+    for child in source.iterdir():
+        _copy(child, target / child.name)
+
+
+def _list_files(directory: str) -> Iterator[tuple[str, tuple[int, int, int]]]:
+    """Yield everything but directories, with the mode, size and time of each. Links are not followed."""
+    for entry in list(os.scandir(directory)):
+        if entry.is_dir(follow_symlinks=False):
+            yield from _list_files(entry.path)
+        else:
+            status = entry.stat(follow_symlinks=False)
+            yield entry.path, (status.st_mode, status.st_size, status.st_mtime_ns)
+
+
+def _run_script(command: Command, directory: str, top: str) -> bytes:
+    """Write a command's standard output to a file, and return the end of its error output."""
+    path = os.pathsep.join((*command.search_path, os.environ.get("PATH", os.defpath)))
+    variables = {**os.environb, b"PATH": os.fsencode(path), **command.variables}
+    for program in command.programs:  # within a pipeline, the exit code would not show it
+        if shutil.which(program, path=path) is None:
+            raise MissingProgram(f"{program}: not found")
+    arguments = [SHELL, "-c", os.fsdecode(command.script), "sh"]
+    with open(f"{top}/output", "wb") as output, open(f"{top}/errors", "w+b") as error_output:
+        code = subprocess.call(
+            arguments, cwd=directory, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=error_output
+        )
+        error_output.seek(max(0, error_output.seek(0, os.SEEK_END) - _MAX_ERROR_BYTES))
+        errors = error_output.read()
+    text = errors.decode(errors="replace").rstrip()
+    if code == _NOT_FOUND and text.endswith("not found"):
+        raise MissingProgram(": ".join(text.rpartition("\n")[2].split(": ")[-2:]))
+    if code:
+        cause = f"exit code {code}" if code > 0 else f"killed by signal {-code}"
+        raise CommandFailed(f"{cause}\n{text}".rstrip())
+    return errors
+
+
+def _take_content(path: str) -> Content:
+    if os.path.getsize(path) <= _MAX_INLINE_BYTES:
+        return Path(path).read_bytes()
+    _returned.append(tempfile.mkdtemp())
+    return File(shutil.move(path, f"{_returned[-1]}/output"))

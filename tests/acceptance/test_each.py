@@ -1,0 +1,162 @@
+"""``swarm each``, on the local swarm and on a sandboxed worker."""
+
+import gzip
+import os
+import shutil
+
+import pytest
+
+from harness.caller import SWARM, read_files
+from harness.code_swarm import is_stored
+from harness.package_index import write_files
+from tests.conda_environment import add_package
+
+pytestmark = pytest.mark.slow
+
+ODD_NAMES = ["a b", "it's", 'say "x"', "two\nlines", "-n", "$(touch ran)", "`touch ran`;*", "caf\udce9", "{}"]
+
+
+@pytest.fixture(params=["local", pytest.param("worker", marks=pytest.mark.sandbox)])
+def user(request, caller):
+    if request.param == "worker":
+        request.getfixturevalue("lab")
+    return caller
+
+
+def each(caller, *arguments, **options):
+    return caller.run(SWARM, "each", *arguments, cwd="project", **options)
+
+
+def test_odd_names_give_the_right_outputs_in_order(user):
+    project = user.directory / "project"
+    contents = {name: os.urandom(size) for size, name in zip(range(0, 90_000, 3000), ODD_NAMES, strict=False)}
+    project.mkdir()
+    for name, content in contents.items():
+        (project / name).write_bytes(content)
+
+    done = each(user, "gzip {} && echo {#}", *ODD_NAMES, "--files", ".")
+
+    assert (done.returncode, done.stdout.split()) == (0, list("123456789")), done.stderr
+    assert set(os.listdir(project)) == {*ODD_NAMES, *(f"{name}.gz" for name in ODD_NAMES)}
+    assert {name: gzip.decompress((project / f"{name}.gz").read_bytes()) for name in ODD_NAMES} == contents
+
+
+def test_a_repeated_run_has_only_what_has_failed_or_changed(user):
+    project = user.directory / "project"
+    write_files(project, {"in/a": "1\n", "in/b": "bad\n", "in/c": "3\n", "in/d": "4\n", "ref/unit": "kg\n"})
+    command = "if grep bad {} >&2; then exit 3; fi; cat {} ref/unit > out/{/}; od -An -N8 -tx8 /dev/urandom"
+    arguments = [command, "in/a", "in/b", "in/c", "in/d", "--files", "out", "--read", "ref"]
+
+    first = each(user, *arguments)
+    write_files(project, {"in/b": "2\n", "in/c": "33\n"})
+    (project / "out/d").unlink()
+    second = each(user, *arguments)
+
+    assert first.returncode == 4
+    assert "failed: in/b: exit code 3\n  bad\n" in first.stderr
+    assert second.returncode == 0, second.stderr
+    assert (len(first.stdout.split()), len(second.stdout.split())) == (3, 4)
+    assert set(first.stdout.split()) & set(second.stdout.split()) == {first.stdout.split()[0]}
+    assert read_files(project / "out") == {"a": b"1\nkg\n", "b": b"2\nkg\n", "c": b"33\nkg\n", "d": b"4\nkg\n"}
+
+
+def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
+    project = user.directory / "project"
+    scripts = {
+        "first": "echo x > out/same",
+        "second": "echo x > out/same",
+        "existing": "echo x > out/mine",
+        "own": "echo >> own",
+        "stray": "echo x > stray.txt",
+        "link": "ln -s /etc/hostname out/link",
+        "slow": "sleep 1000",
+    }
+    write_files(project, {**scripts, "out/mine": "mine"})
+    before = read_files(project)
+
+    done = each(user, "sh {}", *scripts, "--files", "out", "--timeout", "3s", "--attempts", "1")
+
+    assert done.returncode == 4
+    assert read_files(project) == before | {"out/same": b"x\n"}
+    for cause in (
+        "written it too",
+        "needs --overwrite",
+        "is an input",
+        "needs --files .",
+        "not a regular",
+        "--timeout",
+    ):
+        assert cause in done.stderr
+
+
+def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
+    add_package(caller.directory / "tools", "shout", {"bin/shout": "#!/bin/sh\ntr a-z A-Z"})
+    script = "#!/bin/sh\ntest -e $1.ready || exit 5\nshout"
+    write_files(caller.directory, {"project/run.sh": script, "project/a.txt": "a", "project/b.txt": "b" * 20_000})
+    (caller.directory / "project/run.sh").chmod(0o755)
+    (lab.granted / "a.ready").touch()
+    command = f"./run.sh {lab.granted}/{{.}} < {{}} > out/{{}} && echo {{#}}"
+    arguments = [command, "a.txt", "b.txt", "--files", "out", "--accept-gaps"]
+    path = f"{caller.directory}/tools/bin:{caller.variables['PATH']}"
+
+    job = each(caller, *arguments, "--detach", PATH=path).stdout.strip()
+    again = each(caller, *arguments, PATH=path)
+    shutil.rmtree(caller.directory / ".cache/task-swarm/each")
+    first = caller.run(SWARM, "results", job, "--into", "saved")
+    states = sorted(task.status for task in caller.client.tasks(job=next(caller.client.jobs()).id))
+    (lab.granted / "b.ready").touch()
+    caller.run(SWARM, "retry", job)
+    second = caller.run(SWARM, "results", job, "--into", "saved")
+
+    assert f"swarm results {job} --into ." in again.stderr
+    assert (first.returncode, first.stdout, states) == (4, "1\n", ["completed", "failed"]), first.stderr
+    assert "failed: b.txt: exit code 5" in first.stderr
+    assert (second.returncode, second.stdout) == (0, "1\n2\n"), second.stderr
+    assert read_files(caller.directory / "saved/out") == {"a.txt": b"A", "b.txt": b"B" * 20_000}
+
+
+def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller, lab):
+    write_files(caller.directory, {"bin/rare": "#!/bin/sh\necho", "project/run.sh": "rare | cat"})
+    (caller.directory / "bin/rare").chmod(0o755)
+    path = f"{caller.directory}/bin:{caller.variables['PATH']}"
+
+    named = each(caller, "rare {} | cat", "1", "2", "3", "--attempts", "1", PATH=path)
+    in_script = each(caller, "sh run.sh", "1", "--read", "run.sh", PATH=path)
+
+    assert named.returncode == 4
+    assert named.stderr.count("rare: not found") == named.stderr.count("Install the program") == 1
+    assert (in_script.returncode, "its worker lacks rare" in in_script.stderr) == (4, True), in_script.stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "remedy"),
+    [
+        (["cat {}", "notes.txt", "leak.txt"], "--read leak.txt"),
+        (["cat {}", "planted-token-value"], "--env NAME"),
+        (["echo $TZ", "1"], "--env TZ"),
+        (["cat {} notes.txt", "1"], "--read notes.txt"),
+        (["cat notes.txt {} | gzip > {}.gz", "1", "--files", "."], "--read notes.txt"),
+        (["echo > {}.txt", "notes", "--files", "."], "add --overwrite"),
+        (["ls", "."], "find -type f"),
+        (["echo > /tmp/{}.out", "1"], "use a relative path"),
+        (["echo", "long " * 2000, "--detach"], "too long for --detach"),
+        (["echo", "1", "--files", ".."], "within the working directory"),
+        (["echo", "1", "2", "--reward", "2gwei", "--budget", "3gwei"], "raise --budget"),
+    ],
+)
+def test_secrets_and_gaps_stop_a_run_before_it_has_a_job(caller, lab, arguments, remedy):
+    with caller.record_jobs() as jobs:
+        done = each(caller, *arguments, files={"notes.txt": "plain", "leak.txt": "planted-token-value"})
+
+    assert (done.returncode, jobs) == (2, [])
+    assert remedy in done.stderr
+    assert not is_stored("planted-token-value", lab.root.data)
+
+
+def test_dry_run_lists_the_commands_of_standard_input_and_sends_nothing(caller, lab):
+    with caller.record_jobs() as jobs:
+        done = each(caller, "gzip -k", "--dry-run", "--read", "ref", files={"typed": "12345", "ref": "123"})
+
+    assert (done.stdout, jobs) == ("gzip -k typed\n", [])
+    assert "1 input file (5 bytes)" in done.stderr
+    assert "ref (3 bytes)" in done.stderr
