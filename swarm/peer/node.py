@@ -104,6 +104,8 @@ class Peer:
         self._listeners = Listeners(config.listen)
         self._root_addresses: dict[str, Sequence[str]] = {}
         self._node: _Node | None = None
+        #: A restarted node continues from this, because peers drop a message whose number they have seen.
+        self._sequence = config.sequence_start
         self._started = trio.Event()
         self._stop = trio.Event()
         self._get_block: GetBlock = _no_blocks
@@ -408,7 +410,7 @@ class Peer:
             dialer.set_root(root, addresses)
         host = build_host(self._key_pair, listen, psk=config.psk, admission=dialer)
         pubsub, router = build_pubsub(host, topic=config.topic, admission=dialer)
-        pubsub.counter = config.sequence_start or pubsub.counter
+        pubsub.counter = self._sequence or pubsub.counter
         pubsub.set_topic_validator(config.topic, self._make_validator(dialer), is_async_validator=False)
         host.get_network().register_notifee(dialer)
         bitswap = Bitswap(
@@ -463,6 +465,7 @@ class Peer:
                 dialer.save(host)
             finally:
                 self._node = None
+                self._sequence = pubsub.counter
                 await hang_up(host)
 
     def _set_up_relay(self, host: BasicHost, dialer: Dialer, rule: AddressRule) -> HolePuncher | None:

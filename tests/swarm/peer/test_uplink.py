@@ -82,10 +82,20 @@ async def test_peer_follows_a_change_of_the_machines_addresses(monkeypatch):
     monkeypatch.setattr(listeners, "CHECK_INTERVAL_S", 0.01)
     monkeypatch.setattr(listeners.OwnAddresses, "find", lambda _: ips[1:2])
     monkeypatch.setattr("swarm.peer.node.RESTART_S", TEST_TIMEOUT_S)  # the delay is only for crashes
-    async with open_peer(config("root", listen=("/ip4/0.0.0.0/tcp/0",))) as root, open_peer(config()) as alice:
+    async with (
+        open_peer(config("root", listen=("/ip4/0.0.0.0/tcp/0",), sequence_start=1)) as root,
+        open_peer(config(roots=frozenset({root.id}))) as alice,
+    ):
+
+        async def check_gossip(seq):
+            await eventually(lambda: root.mesh_size and alice.mesh_size)
+            await root.publish(announcement(root.id, seq=seq))
+            with trio.fail_after(TEST_TIMEOUT_S):
+                assert (await alice.announcements.receive()).seq == seq
+
         kept, removed = sorted(root.addrs)
         alice.set_root_addresses(root.id, [removed])
-        await eventually(lambda: alice.mesh_size)
+        await check_gossip(1)
 
         ips[1] = "127.0.0.4"
         await eventually(lambda: root.addrs and removed not in root.addrs)
@@ -94,6 +104,7 @@ async def test_peer_follows_a_change_of_the_machines_addresses(monkeypatch):
         assert added.startswith("/ip4/127.0.0.4/")
         alice.set_root_addresses(root.id, [added])
         await eventually(lambda: root.peers() == (alice.id,))
+        await check_gossip(2)
 
 
 async def test_other_addresses_and_failed_checks_are_not_changes(monkeypatch, autojump_clock):
