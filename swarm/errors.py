@@ -101,8 +101,8 @@ class IpfsUnreachable(UnreachableError):
 class BlockNotFound(IpfsUnreachable):
     """The IPFS node responded, but does not have the block ``cid``."""
 
-    def __init__(self, address: str, cid: str) -> None:
-        super().__init__(address, f"block {cid} not found")
+    def __init__(self, address: str, cid: str, *, hint: str | None = None) -> None:
+        super().__init__(address, f"block {cid} not found", hint=hint)
         self.cid = cid
 
 

@@ -21,6 +21,7 @@ import httpx
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
+from swarm.errors import BlockNotFound
 from swarm.ipfs.cid import SHA2_256, parse_cid
 from swarm.ipfs.kubo_node import KuboNode
 from swarm.ipfs.walk import FileWalk
@@ -202,7 +203,10 @@ def running_kubo(
 def read_block(multiaddr: str, cid: str, *, token: str | None = None, timeout_s: float = 20) -> bytes | None:
     """Return a block from Kubo or from a root's IPFS API, or None if it is missing."""
     with contextlib.closing(KuboNode(multiaddr, timeout_s=timeout_s, token=token)) as node:
-        return node.get(cid)
+        try:
+            return node.get(cid)
+        except BlockNotFound:
+            return None
 
 
 def read_file(multiaddr: str, cid: str, max_bytes: int, *, token: str | None = None) -> bytes:

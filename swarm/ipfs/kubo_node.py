@@ -10,7 +10,7 @@ from typing import IO, Any, Final
 import httpx
 import orjson
 
-from swarm.errors import InvalidArchive, IpfsUnreachable
+from swarm.errors import BlockNotFound, InvalidArchive, IpfsUnreachable
 from swarm.ipfs.car import CAR_TYPE
 from swarm.ipfs.cid import MAX_BLOCK_BYTES
 from swarm.ipfs.kubo_rpc import NOT_FOUND, parse_rpc_address
@@ -63,8 +63,8 @@ class KuboNode:
         with self._request("version"):
             pass
 
-    def get(self, cid: Cid) -> bytes | None:
-        """Return an unverified block, or None if the node cannot find it in time."""
+    def get(self, cid: Cid) -> bytes:
+        """Return an unverified block, or raise ``BlockNotFound`` if the node cannot find it in time."""
         block = bytearray()
         try:
             with self._request("block/get", params={"arg": cid, "timeout": f"{self._timeout_s:f}s"}) as response:
@@ -74,7 +74,9 @@ class KuboNode:
                         raise InvalidArchive(f"block {cid} is oversized: the limit is {MAX_BLOCK_BYTES} bytes")
         except IpfsUnreachable as exc:
             if NOT_FOUND in exc.reason or _TIMED_OUT in exc.reason:
-                return None
+                advice = "connect it to a node that pins the archive, or raise --ipfs-timeout"
+                hint = f"the node at {self.address} did not find it; {advice}"
+                raise BlockNotFound(self.address, cid, hint=hint) from exc
             raise IpfsUnreachable(self.address, f"cannot read block {cid}: {exc.reason}", hint=exc.hint) from exc
         return bytes(block)
 

@@ -127,9 +127,8 @@ def open_archive(argument: str, ipfs: str, timeout_s: float) -> Iterator[Archive
         parse_cid(cid)
     except MalformedInput as exc:
         raise ConfigurationError(f"{argument}: {exc}", hint="use the CID that swarm publish printed") from exc
-    hint = f"the node at {ipfs} did not find it; connect it to a node that pins the archive, or raise --ipfs-timeout"
     with open_node(ipfs, timeout_s) as node:
-        yield Archive(argument, cid, node.get, hint=hint)
+        yield Archive(argument, cid, node.get)
 
 
 def open_node(ipfs: str, timeout_s: float) -> contextlib.closing[KuboNode]:

@@ -10,7 +10,7 @@ import pytest
 
 from harness.services.kubo import running_kubo
 from rendezvous.store.kubo import open_kubo_store
-from swarm.errors import ConfigurationError, IpfsUnreachable
+from swarm.errors import BlockNotFound, ConfigurationError, IpfsUnreachable
 from swarm.ipfs.cid import raw_cid
 from swarm.ipfs.kubo import IpfsUploader
 from swarm.ipfs.kubo_node import KuboNode
@@ -29,6 +29,9 @@ async def test_root_and_requester_use_kubo_through_a_unix_socket(tmp_path: Path)
             assert kubo.call("block/get", arg=raw_cid(b"tea")).content == b"tea"
             with closing(KuboNode(address, timeout_s=1.0)) as node:
                 assert node.get(raw_cid(b"tea")) == b"tea"
+                with pytest.raises(BlockNotFound) as missing:
+                    node.get(raw_cid(b"coffee"))
+                assert missing.value.cid == raw_cid(b"coffee")
 
 
 async def test_missing_socket_is_named() -> None:

@@ -16,7 +16,7 @@ import msgspec
 
 from swarm.apps.crawler.outputs.car import layout
 from swarm.apps.crawler.outputs.car.repeats import RepeatLimit
-from swarm.errors import ContentMismatch, InvalidArchive, MalformedInput, PeerError
+from swarm.errors import BlockNotFound, ContentMismatch, InvalidArchive, MalformedInput, PeerError
 from swarm.ipfs.cid import parse_cid, verify_block
 from swarm.ipfs.directory import parse_directory
 from swarm.ipfs.walk import MAX_CONTENT_BYTES, FileWalk
@@ -48,8 +48,7 @@ class Archive:
     Args:
         name: The file name or URL, for messages.
         cid: The CID of the archive's directory.
-        get: Returns an unverified block, or None if it is missing.
-        hint: The advice for a missing block.
+        get: Returns an unverified block, or None if a file lacks it. A node raises ``BlockNotFound``.
 
     Attributes:
         entries: The CIDs of the directory's entries, by name.
@@ -58,8 +57,8 @@ class Archive:
         task_lists: The CID of each part's task list.
     """
 
-    def __init__(self, name: str, cid: Cid, get: Callable[[Cid], bytes | None], *, hint: str | None = None) -> None:
-        self.name, self.cid, self._get, self._hint = name, cid, get, hint
+    def __init__(self, name: str, cid: Cid, get: Callable[[Cid], bytes | None]) -> None:
+        self.name, self.cid, self._get = name, cid, get
         self.entries = self._read_directory(cid)
         if self.entries.keys() != {layout.SUMMARY, layout.ROWS, layout.RESULTS}:
             expected = f"{layout.SUMMARY}, {layout.ROWS} and {layout.RESULTS}"
@@ -74,8 +73,13 @@ class Archive:
         """Return a verified block."""
         with self._blame(cid):
             parse_cid(cid)
-        if (block := self._get(cid)) is None:
-            raise InvalidArchive(f"{self.name} is incomplete: block {cid} is missing", hint=self._hint)
+        message = f"{self.name} is incomplete: block {cid} is missing"
+        try:
+            block = self._get(cid)
+        except BlockNotFound as exc:
+            raise InvalidArchive(message, hint=exc.hint) from exc
+        if block is None:
+            raise InvalidArchive(message)
         try:
             verify_block(cid, block)
         except ContentMismatch as exc:
