@@ -7,10 +7,11 @@ only value is a ``GroupResult`` in MessagePack.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
+from swarm.content.calls import MAX_GROUP_SIZE
 from swarm.content.environment import EnvironmentReport
 from swarm.content.serialization.layout import READ_ERRORS, RESULT_TAG, RecordWriter, read_first_tag, split_record
 from swarm.errors import MalformedInput
@@ -32,12 +33,16 @@ class Failure(msgspec.Struct, frozen=True):
 class Span(msgspec.Struct, frozen=True, omit_defaults=True):
     """One failed call, or consecutive calls that differ only in their records."""
 
-    records: list[bytes] = []
+    records: Annotated[list[bytes], msgspec.Meta(max_length=MAX_GROUP_SIZE)] = []
     failure: Failure | None = None
     #: The number of the task's attachments that it has returned. They follow those of the earlier spans.
     files: Count = 0
     undone: tuple[str, ...] = ()
     environment: EnvironmentReport | None = None
+
+    def __post_init__(self) -> None:
+        if bool(self.records) == (self.failure is not None):
+            raise ValueError("a span must have either records or a failure")
 
     @property
     def size(self) -> int:
@@ -55,6 +60,17 @@ class GroupResult(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def size(self) -> int:
         return sum(span.size for span in self.spans)
+
+
+class _RawResult(msgspec.Struct):
+    """A result whose spans are decoded one by one, because many of them could exhaust the memory."""
+
+    spans: Annotated[list[msgspec.Raw], msgspec.Meta(max_length=MAX_GROUP_SIZE)] = []
+    output: str = ""
+    has_failed_next: bool = False
+
+
+_decode_span: Final = msgspec.msgpack.Decoder(Span).decode
 
 
 def join_arguments(calls: Sequence[bytes]) -> bytes:
@@ -89,6 +105,14 @@ def decode_group(record: bytes) -> GroupResult | None:
         return None
     try:
         _, buffers = split_record(record)
-        return msgspec.msgpack.decode(buffers, type=GroupResult)
+        raw = msgspec.msgpack.decode(buffers, type=_RawResult)
+        spans: list[Span] = []
+        size = 0
+        for data in raw.spans:
+            spans.append(_decode_span(data))
+            size += spans[-1].size
+            if size > MAX_GROUP_SIZE:
+                raise ValueError("it has too many calls")
+        return GroupResult(spans, raw.output, raw.has_failed_next)
     except READ_ERRORS as exc:
         raise MalformedInput(f"invalid result of a group: {exc!s:.300}") from exc

@@ -120,6 +120,18 @@ def test_final_exception_runs_once_and_makes_the_export_incomplete(root, client,
     assert f"call {ODD}" in done.stderr
 
 
+def test_calls_that_all_fail_from_some_point_keep_their_own_errors(root, client, functions, tmp_path):
+    actions = dict.fromkeys(range(200, 400), "raise")
+    with swarm.Pool(client=client) as pool:
+        start(pool, functions.square, actions, tmp_path, calls=400)
+
+    with swarm.Pool(client=client) as reader:
+        errors = [future.exception(TEST_TIMEOUT_S) for future in reader.attach(pool.job)]
+    assert [error and error.args for error in errors] == [None] * 200 + [(number,) for number in actions]
+    assert count_runs(tmp_path) == dict.fromkeys(actions, 1)
+    assert sorted(row["call"] for row in export(root, pool.job, "--failed")[1]) == list(range(400))
+
+
 def test_calls_after_slow_ones_are_sent_again_and_run_once(pool, functions, tmp_path):
     actions = dict.fromkeys(range(ODD, ODD + 4), "pause") | dict.fromkeys(range(ODD + 4, ODD + 50), "count")
     assert list(start(pool, functions.square, actions, tmp_path)) == SQUARES
@@ -176,6 +188,19 @@ def test_calls_whose_results_overflow_their_chunk_name_the_remedy(pool, function
     assert [len(next(results)), len(next(results))] == [40_000_000, 40_000_000]
     with pytest.raises(TaskError, match="use a smaller chunksize"):
         next(results)
+
+
+def test_buffer_holds_only_whole_chunks(pool, client, functions):
+    assert list(start(pool, functions.square, {}, calls=20, chunksize=3, buffersize=10)) == SQUARES[:20]
+    assert sorted(task.meta["call"] for task in client.tasks(job=pool.job)) == list(range(0, 20, 3))
+
+
+def test_archive_has_a_row_for_each_call(root, client, functions, tmp_path):
+    with swarm.Pool(client=client) as pool:
+        start(pool, functions.square, {}, calls=30, chunksize=10)
+
+    assert export(root, pool.job, "-o", str(tmp_path / "job.car"))[0].returncode == 0
+    assert [row["result"] for row in export(root, str(tmp_path / "job.car"))[1]] == SQUARES[:30]
 
 
 def test_large_arguments_leave_an_unpaid_chunk(pool, client, functions):

@@ -58,7 +58,7 @@ async def _digest_group(group: GroupResult) -> str:
         if span.failure is not None:
             digest.update(b"failed ")
         for record in span.records:
-            digest.update(f"{await _digest_call(record)} ".encode())
+            digest.update(f"{await _digest_call(record)} {span.files} ".encode())
             await asyncio.sleep(0)
     return digest.hexdigest()
 

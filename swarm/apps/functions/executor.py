@@ -116,7 +116,7 @@ class FunctionExecutor:
                 initializer = await _prepare(call.initializer, tools, inputs, is_repeated=True)
             if call.group is not None:
                 job = _GroupJob(call, tools, needs, inputs, prepared, initializer)
-                return await self._run_group(GroupRun(call.group, task), job)
+                return await self._run_group(GroupRun(call.group, task, is_compared=call.is_compared), job)
             async with JobCore(), self._children.borrow(needs) as child:
                 on_borrowed(child)
                 started_at = trio.current_time()
@@ -379,7 +379,8 @@ async def _run_stretch(child: ChildProcess, group: GroupRun, prepared: _Prepared
         if response.reason is None:
             group.add_result(response, record, attachments)
         else:
-            group.add_failure(_build_failure(job.call, job.needs, response, ""))
+            output = child.take_output() if group.is_at_start else ""
+            group.add_failure(_build_failure(job.call, job.needs, response, output))
     group.add_output(child.take_output())
 
 
@@ -412,10 +413,10 @@ async def _run_call(
 async def _exchange(
     child: ChildProcess, request: Request, body: bytes, timeout_s: float, *, group: GroupRun | None = None
 ) -> tuple[Response, bytes]:
-    """Send a request, and return its last response. A group takes the earlier ones, and all of the output."""
+    """Send a request, and return its last response. A group takes the earlier ones, and its output."""
 
     def report_output() -> str:
-        return encode_report(None, child.take_output() if group is None else "")
+        return encode_report(None, child.take_output() if group is None or group.is_at_start else "")
 
     child.take_output()  # it belongs to no call
     if request.stretch is not None:

@@ -45,11 +45,12 @@ _TOO_LARGE: Final = (
 class GroupRun:
     """The outcomes of a group's calls so far. An automatic group leaves any retry to its pool."""
 
-    def __init__(self, group: Group, task: TaskBody) -> None:
+    def __init__(self, group: Group, task: TaskBody, *, is_compared: bool) -> None:
         self.attachments: Final[list[ContentRef]] = []
         self.timeout_s: Final = group.timeout_s
         self._group: Final = group
         self._task: Final = task
+        self._is_compared: Final = is_compared
         self._spans: Final[list[Span]] = []
         self._output = ""
         self._finished = 0
@@ -76,6 +77,10 @@ class GroupRun:
         return self._is_automatic and is_full
 
     @property
+    def is_at_start(self) -> bool:
+        return self._finished == 0
+
+    @property
     def _is_automatic(self) -> bool:
         return self._group.limit_s is not None
 
@@ -94,18 +99,19 @@ class GroupRun:
         """Read the answers that have arrived, and return the one after which the child has stopped, if any."""
         frames = child.receive_complete() or [await child.receive()]
         for head, record in frames:
-            if head != self._head:
-                response = decode_response(head)
-                if not response.continues:
-                    self._is_irregular |= trio.current_time() < self._stretch_ends_at
-                    return response, record
-                self._head = head
-                self._spans.append(Span(environment=response.environment))
+            response = None if head == self._head else decode_response(head)
+            if response is not None and not response.continues:
+                self._is_irregular |= trio.current_time() < self._stretch_ends_at
+                return response, record
             is_too_large = self._size_bytes + len(record) > MAX_RESULT_BYTES + MAX_AUTOMATIC_BYTES
             if is_too_large or self._finished + 1 == self._group.size:
                 child.kill_reason = "it has sent too many results"
                 raise ChildDied
-            self._spans[-1].records.append(record)
+            if response is None:
+                self._spans[-1].records.append(record)
+            else:
+                self._head = head
+                self._spans.append(Span([record], environment=response.environment))
             self._size_bytes += len(record)
             self._finished += 1
             self._attempt = 1
@@ -117,9 +123,11 @@ class GroupRun:
         if self._is_irregular:
             return 0.0
         now = trio.current_time()
-        call_s = (now - self._started_at) / (self._finished - self._first)
-        room = _SOCKET_BYTES // (self._size_bytes // self._finished + _OVERHEAD_BYTES)
-        calls = min(room, self._group.size - self._finished - 1, _PAUSE_FACTOR * (self._finished - self._first))
+        answered = self._finished - self._first
+        call_s = (now - self._started_at) / answered
+        answer_bytes = self._size_bytes // self._finished + _OVERHEAD_BYTES
+        before_last = self._group.size - self._finished - 1
+        calls = min(_SOCKET_BYTES // answer_bytes, before_last, _PAUSE_FACTOR * answered)
         return max(0.0, min(_MAX_PAUSE_S, calls * call_s, self._stretch_ends_at - now))
 
     def add_result(self, response: Response, record: bytes, attachments: tuple[ContentRef, ...]) -> None:
@@ -137,16 +145,18 @@ class GroupRun:
         """Record the failure of the next call, unless it has another attempt.
 
         Raises:
-            TaskFailed: It is the first call of a chunk, so the whole task can move to another worker.
+            TaskFailed: The failure is the task's. A first call then moves to another worker, and counts against a
+                broken one, as a single call does. A crash must not outvote the result of another worker.
         """
         may_retry = is_retryable(error.reason, None) if error.retryable is None else error.retryable
-        if not may_retry or self._attempt >= self._group.attempts:
+        is_final = not may_retry or self._attempt >= self._group.attempts
+        if (self.is_at_start and (self._is_automatic or not is_final)) or (may_retry and self._is_compared):
+            raise error
+        if is_final:
             report = error.report if self._size_bytes < MAX_RESULT_BYTES else ""
             self._add(Span(failure=Failure(error.reason, error.detail, report)), len(error.detail) + len(report))
         elif self._is_automatic:
             self._leave_next()
-        elif self._finished == 0:
-            raise error
         else:
             self._attempt += 1
 

@@ -25,11 +25,11 @@ from swarm.apps.functions.pool.routes import Route
 from swarm.apps.functions.pool.sent_code import SentRoute
 from swarm.apps.functions.pool.swarms import SharedSwarm
 from swarm.client.references import match_job
-from swarm.content.calls import Call, is_call
+from swarm.content.calls import Call, Group, is_call
 from swarm.content.locations import name_module
 from swarm.content.manifest import ContentRef
 from swarm.errors import ClosedError, ConfigurationError, SwarmError
-from swarm.model import Cid, JobId, TaskId
+from swarm.model import Cid, JobId, Status, TaskId
 from swarm.system.net.backoff import backoff
 from swarm.system.net.interruption import ThreadGroup
 from swarm.wire import JobView, TaskView
@@ -103,15 +103,20 @@ class _AttachedTask:
     """The futures of a task's calls, by their position in it."""
 
     route: Route
-    is_group: bool
+    group: Group | None
     futures: dict[int, _AttachedFuture] = attrs.field(factory=dict)
 
     def deliver(self, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> None:
-        if not self.is_group or result.group is None:
+        outcomes: list[object]
+        if self.group is not None and result.group is not None:
+            outcomes = self.route.read_group(result, CallFuture, stream)
+        elif self.group is not None and self.group.limit_s is not None and result.status is Status.FAILED:
+            outcomes = [first := CallFuture[Any]()]  # only its first call has run
+            self.route.deliver(result, first, stream)
+        else:
             for future in self.futures.values():
-                self.route.deliver(attrs.evolve(result, raw_record=None) if self.is_group else result, future, stream)
+                self.route.deliver(attrs.evolve(result, raw_record=None) if self.group else result, future, stream)
             return
-        outcomes = self.route.read_group(result, CallFuture, stream)
         for position, future in self.futures.items():
             if position >= len(outcomes):
                 fail(future, SwarmError(_LEFT))
@@ -183,7 +188,7 @@ class Collector:
         for number, task, call in _list_calls(client.tasks(job=job)):
             if call.function not in routes:
                 routes[call.function] = _find_route(call, job, self._swarm)
-            attached = waiting.setdefault(task, _AttachedTask(routes[call.function], is_group=call.group is not None))
+            attached = waiting.setdefault(task, _AttachedTask(routes[call.function], call.group))
             future = attached.futures[number - call.number] = _bind(_AttachedFuture(), task)
             futures.append(future)
         _warn_if_partial(status, len(futures))

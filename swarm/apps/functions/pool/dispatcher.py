@@ -72,14 +72,16 @@ class Dispatcher:
     Attributes:
         connected: The outcome of ``open_session``.
         on_poll: Called about once a second while the job runs.
+        lock: Its backlogs share it.
     """
 
     def __init__(self, swarm: SharedSwarm, open_session: Callable[[ExitStack], Session]) -> None:
         self.connected: Final[Future[Session]] = Future()
         self.on_poll: Callable[[], None] = lambda: None
+        self.lock: Final = threading.RLock()
         self._swarm: Final = swarm
         #: Guards the following attributes, and wakes their waiters. Only the sender removes calls from the queues.
-        self._changed: Final = threading.Condition()
+        self._changed: Final = threading.Condition(self.lock)
         self._resources = ExitStack()
         self._session: Session | None = None
         self._pending: Final[dict[int, PendingCall]] = {}

@@ -243,8 +243,9 @@ class Pool(Executor):
         title = getattr(unwrap_call(fn, (), {})[0], "__name__", "calls") if progress else None
         deadline = None if timeout is None else time.monotonic() + timeout
         drafts = self._draft_all(fn, zip(*iterables, strict=False))
-        open_feed = partial(self._open_feed, min(chunksize, buffersize or chunksize, MAX_GROUP_SIZE))
-        return Mapping(drafts, open_feed, deadline=deadline, title=title).start(buffersize)
+        chunksize = min(chunksize, buffersize or chunksize, MAX_GROUP_SIZE)
+        mapping = Mapping(drafts, partial(self._open_feed, chunksize), deadline=deadline, title=title)
+        return mapping.start(buffersize and buffersize - buffersize % chunksize)
 
     def put(self, path: str | os.PathLike[str], *, timeout: float | None = None) -> InputFile:
         """Upload a file or a directory, and return a handle that can be passed to any number of this pool's calls.

@@ -76,8 +76,9 @@ class Feed:
         self._stream: Final = stream
         self._on_finished: Final = on_finished
         self._pid: Final = os.getpid()
-        #: Guards the following attributes, and wakes the reader.
-        self._changed: Final = threading.Condition()
+        #: Guards the following attributes, and wakes the reader. The garbage collector may call ``abandon`` in any
+        #: thread, so a lock of its own could deadlock with the dispatcher's.
+        self._changed: Final = threading.Condition(dispatcher.lock)
         self._waiting: Final[deque[Waiting]] = deque()
         self._waiting_bytes = 0
         #: The unfinished tasks, and the calls of those that are automatic groups.
@@ -203,11 +204,11 @@ class Feed:
 
     def _send_waiting(self) -> None:
         """Send as many of the waiting calls as are due. The caller holds the lock."""
-        if self.future.done():
+        if self.future.done() and not self._is_abandoned:  # the collector may have interrupted the loop below
             self._store_all((one.number for one in self._waiting), self.future)
             self._waiting.clear()
         is_detaching = self._detaching_checks is not None
-        while self._waiting and (is_detaching or len(self._tasks) < self._max_tasks):
+        while self._waiting and not self.future.done() and (is_detaching or len(self._tasks) < self._max_tasks):
             idle = self._processes - len(self._tasks)
             size = self._pace.choose_size(len(self._waiting), self._processes, self._round_trip_s, idle)
             self._send(self._take(1 if is_detaching else size))
@@ -254,25 +255,31 @@ class Feed:
 
     def _deliver(self, size: int | None, call: PendingCall, result: Result) -> None:
         """Finish a task's future. That of a group gets no value, because its calls' outcomes are stored here."""
-        took_s = result.manifest.outcomes[0].took_s if result.manifest and result.manifest.outcomes else None
-        if size is not None and result.status is Status.CANCELLED and self._detaching_checks is not None:
-            self._finish_group(call, result, [], has_failed_next=False)
-        elif size is None or result.group is None or not self._is_complete(call, size, result.group.size):
-            with self._changed:
-                self._pace.record(1, 1, took_s if size is None else None)
-            # A group has no value as a whole, so a result that does not fit it is unreadable.
-            fitting = result if size is None else attrs.evolve(result, raw_record=None)
-            call.route.deliver(fitting, call.future, self._stream)
-        else:
-            with self._changed:
-                self._pace.record(size, max(1, result.group.size), took_s)
+        is_automatic = call.number in self._groups
+        group = result.group
+        if size is None:
+            self._record_pace(1, 1, result)
+            call.route.deliver(result, call.future, self._stream)
+        elif group is not None and (group.size == size or (is_automatic and group.size < size)):
+            self._record_pace(size, max(1, group.size), result)
             outcomes = call.route.read_group(result, self._calls.create_future, self._stream)
-            self._finish_group(call, result, outcomes, has_failed_next=result.group.has_failed_next or not outcomes)
+            self._finish_group(call, result, outcomes, has_failed_next=group.has_failed_next or not outcomes)
+        elif is_automatic and result.status is Status.FAILED:  # only its first call has run
+            self._record_pace(size, 1, result)
+            first = self._calls.create_future()
+            call.route.deliver(result, first, self._stream)
+            self._finish_group(call, result, [first], has_failed_next=False)
+        elif is_automatic and result.status is Status.CANCELLED and self._detaching_checks is not None:
+            self._finish_group(call, result, [], has_failed_next=False)
+        else:  # each call gets the task's failure, or an error for a result that does not fit
+            call.route.deliver(attrs.evolve(result, raw_record=None), call.future, self._stream)
         with self._changed:
             self._send_waiting()
 
-    def _is_complete(self, call: PendingCall, size: int, finished: int) -> bool:
-        return finished == size or (finished < size and call.number in self._groups)
+    def _record_pace(self, sent: int, ran: int, result: Result) -> None:
+        took_s = result.manifest.outcomes[0].took_s if result.manifest and result.manifest.outcomes else None
+        with self._changed:
+            self._pace.record(sent, ran, took_s)
 
     def _finish_group(
         self, call: PendingCall, result: Result, outcomes: list[object], *, has_failed_next: bool

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import math
 import threading
 import weakref
 from collections import deque
@@ -60,24 +59,21 @@ class Mapping:
         #: Runs if the iterator is dropped before its first use. The calls then continue.
         self._on_dropped: weakref.finalize[[], Iterator[Any]] | None = None
 
-    def start(self, buffersize: int | None, *, yields_errors: bool = False) -> Iterator[Any]:
-        """Submit the first calls, and return an iterator of all results.
-
-        With ``yields_errors``, a failed call gives its exception, and the others continue.
-        """
+    def start(self, buffersize: int | None) -> Iterator[Any]:
+        """Submit the first calls, and return an iterator of all results."""
         try:
             run_before(self._deadline, self._submit, buffersize)
         except BaseException:
             self._abandon()
             raise
-        results = self._yield_results(buffersize, yields_errors)
+        results = self._yield_results(buffersize or 0)
         if self._opened is not None:
             self._on_dropped = weakref.finalize(results, self._opened[0].discard_outcomes)
             self._on_dropped.atexit = False
         return results
 
     def _submit(self, limit: int | None) -> None:
-        """Submit further calls. A chunk waits for room for all of its calls, unless there will be no more room."""
+        """Submit further calls. Only the last ones, and those before a large call, form a smaller chunk."""
         chunk: list[Encoded] = []
         count = self._count
         for draft in itertools.islice(self._drafts, limit):
@@ -108,7 +104,7 @@ class Mapping:
             self._numbers.extend(self._opened[0].add_task(chunk))
             chunk.clear()
 
-    def _yield_results(self, buffersize: int | None, yields_errors: bool) -> Iterator[Any]:
+    def _yield_results(self, buffersize: int) -> Iterator[Any]:
         """Yield the results in order, and submit further calls as they make room."""
         if self._on_dropped is not None:
             self._on_dropped.detach()
@@ -116,8 +112,8 @@ class Mapping:
             while self._numbers and self._opened is not None:
                 feed, grouping = self._opened
                 feed.wait(self._numbers[0], self._deadline)
-                outcomes = [_read(feed.take(self._numbers.popleft()), yields_errors)]
-                if self._has_inputs and (buffersize or math.inf) - len(self._numbers) >= grouping.chunksize:
+                outcomes = [_read(feed.take(self._numbers.popleft()))]
+                if self._has_inputs and buffersize - len(self._numbers) >= grouping.chunksize:
                     run_before(self._deadline, self._submit, grouping.chunksize)
                 yield outcomes.pop()  # no variable keeps a large result alive
         finally:
@@ -130,11 +126,8 @@ class Mapping:
             self._bar.close()
 
 
-def _read(outcome: object, yields_errors: bool) -> object:
-    if type(outcome) is not CallFuture:
-        return outcome
-    error = outcome.exception() if yields_errors else None
-    return outcome.result() if error is None else error
+def _read(outcome: object) -> object:
+    return outcome.result() if type(outcome) is CallFuture else outcome
 
 
 class _ProgressBar:
