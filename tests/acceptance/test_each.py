@@ -9,6 +9,9 @@ import pytest
 from harness.caller import SWARM, read_files
 from harness.code_swarm import is_stored
 from harness.package_index import write_files
+from harness.payments import REWARD, paying_on
+from harness.preloaded import run
+from harness.scene import until
 from tests.conda_environment import add_package
 
 pytestmark = pytest.mark.slow
@@ -24,6 +27,7 @@ def user(request, caller):
 
 
 def each(caller, *arguments, **options):
+    (caller.directory / "project").mkdir(exist_ok=True)
     return caller.run(SWARM, "each", *arguments, cwd="project", **options)
 
 
@@ -113,6 +117,24 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     assert "failed: b.txt: exit code 5" in first.stderr
     assert (second.returncode, second.stdout) == (0, "1\n2\n"), second.stderr
     assert read_files(caller.directory / "saved/out") == {"a.txt": b"A", "b.txt": b"B" * 20_000}
+
+
+@pytest.mark.sandbox
+def test_only_the_commands_that_succeed_are_paid(caller, scene, hardhat, tmp_path):
+    scripts = {"good": "echo x > out/x", "bad": "exit 1", "stray": "echo x > stray.txt", "lost": "echo x > /tmp/lost"}
+    with paying_on(hardhat, tmp_path) as paid:
+        root = scene.root(*paid.options, "--p2p", "off")
+        assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
+        worker = scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
+        caller.variables |= {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+
+        done = each(caller, "sh {}", *scripts, "--files", "out", "--reward", f"{REWARD}wei", files=scripts)
+
+        assert (done.returncode, "3 of 4 commands failed" in done.stderr) == (4, True), done.stderr
+        assert "failed: lost: /tmp/lost would stay on its worker" in done.stderr
+        (job,) = root.api.call("GET", "/v1/jobs").ok()["items"]
+        assert sorted(task["status"] for task in root.api.tasks_of(job["id"])) == ["completed", *["failed"] * 3]
+        until(lambda: paid.ether(worker.address) == REWARD, "one reward")
 
 
 def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller, lab):

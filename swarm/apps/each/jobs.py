@@ -34,6 +34,7 @@ from swarm.apps.functions.pool.swarms import LocalSwarm, Session, SharedSwarm, o
 from swarm.apps.programs.files.installed import send_installed
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.results import Result
+from swarm.content.call_reports import GAP
 from swarm.content.call_values import InputFile
 from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.environment import UNKNOWN_PROGRAM, Kind
@@ -50,6 +51,7 @@ if TYPE_CHECKING:
 FUNCTION_NAME: Final = "swarm.each"
 #: The cause of a failure whose error output names the program.
 MISSING_PROGRAM: Final = "a program is missing"
+_GAP_REMEDY: Final = "If that cannot change the results, use --accept-gaps."
 #: The limit on the commands that have been submitted and have not been saved.
 _WINDOW: Final = 2_000
 #: A smaller file travels within its task, which saves a request.
@@ -69,12 +71,16 @@ class _CommandRoute(SentRoute):
         return f"No worker accepts your commands{needs}. To start one, run:\n  swarm-worker LINK --accept-code{options}"
 
     def find_gap_error(self, result: Result) -> GapError | None:
-        """Return an error if a script has gone on without a program that this machine has."""
+        """Return an error if a script has left a file elsewhere, or has gone on without one of our programs."""
         report = read_environment(result)
-        for kind, name in report.observations if report and result.reason is None else ():
+        if report is None or result.reason not in (None, GAP):
+            return None
+        if gap := report.find_certain_gap():
+            return GapError(f"{shell.quote(gap[1])} would stay on its worker\n{_GAP_REMEDY}")
+        for kind, name in report.observations:
             if kind == Kind.PROGRAM and (name == UNKNOWN_PROGRAM or ("\0" not in name and shutil.which(name))):
-                program = "a program" if name == UNKNOWN_PROGRAM else name
-                return GapError(f"its worker lacks {program}; if that cannot change the result, use --accept-gaps")
+                program = "a program" if name == UNKNOWN_PROGRAM else shell.quote(name)
+                return GapError(f"its worker lacks {program}\n{_GAP_REMEDY}")
         return None
 
 
@@ -85,7 +91,9 @@ class _Workers(SharedSwarm):
 class Job:
     """A job that runs the commands of a plan."""
 
-    def __init__(self, plan: Plan, definition: Definition, swarm: SharedSwarm, dispatcher: Dispatcher) -> None:
+    def __init__(
+        self, plan: Plan, definition: Definition, swarm: SharedSwarm, dispatcher: Dispatcher, *, is_paid: bool
+    ) -> None:
         self._plan: Final = plan
         self._definition: Final = definition
         self._swarm: Final = swarm
@@ -95,7 +103,7 @@ class Job:
         self.id: Final = self._session.run.job
         self._calls: Final = CallBuilder(swarm.open_route, is_spot_checked=False)
         route = swarm.open_route(definition) if plan.is_local else self._send_programs()
-        route = attrs.evolve(route, name=FUNCTION_NAME, accepts_gaps=plan.accepts_gaps)
+        route = attrs.evolve(route, name=FUNCTION_NAME, accepts_gaps=plan.accepts_gaps, is_paid=is_paid)
         self._draft: Final = Draft(definition=definition, route=route, arguments=Encoded(data=b"", is_binary=False))
         swarm.prepare(self._draft, self._calls)
         self._common: Final = {} if plan.is_local else {path: self._upload(path) for path in plan.common}
@@ -176,7 +184,7 @@ def open_job(plan: Plan, definition: Definition, options: JobOptions, max_runnin
     name = os.path.basename(next(iter(plan.template.programs), "sh")).encode(errors="replace").decode()
     dispatcher = Dispatcher(swarm, partial(open_session, swarm, options, (), name))
     try:
-        yield Job(plan, definition, swarm, dispatcher)
+        yield Job(plan, definition, swarm, dispatcher, is_paid=options.reward_wei > 0)
     except BaseException as exc:
         dispatcher.abort()
         if isinstance(exc, BrokenExecutor):
@@ -217,7 +225,8 @@ def describe_failure(future: CallFuture[Any]) -> tuple[str, str] | None:
     except CancelledError:
         return "cancelled", ""
     except GapError as error:
-        return str(error), ""
+        cause, _, remedy = str(error).partition("\n")
+        return cause, remedy
     except TaskError as error:
         if isinstance(error, MissingProgram):
             return MISSING_PROGRAM, error.message
