@@ -36,6 +36,7 @@ from rendezvous.ledger.tasks.batches import end_submissions
 from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
 from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
+from rendezvous.ledger.tasks.renewals import compute_usual_end
 from rendezvous.ledger.tasks.replay import replay_task
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from rendezvous.ledger.tasks.unstarted import StartCheck
@@ -320,7 +321,9 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
         if row.status in TERMINAL:
             return _wrong_status(row, "cancelled")
         if row.status is not Status.ACTIVE or row.reward_wei == "0":
-            row.lease_until = None  # a funded task keeps this as the deadline for an in-flight result
+            row.lease_until = None
+        else:  # the deadline for a result that is in flight, and so for the refund
+            row.lease_until = compute_usual_end(tx, row)
         row.wake_at = None
         forfeit_disputed_runs(tx, row)
         tx.transition(row, Transition.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))

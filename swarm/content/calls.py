@@ -24,6 +24,7 @@ from swarm.content.manifest import ContentRef
 from swarm.ipfs.cid import Link, is_raw, link_leaves
 from swarm.model import Cid
 from swarm.wire import Count
+from swarm.wire.tasks import MAX_AWAY_S
 from swarm.wire.workers import Resources
 
 KIND_PREFIX: Final = "fn."
@@ -48,6 +49,9 @@ MAX_INLINE_BYTES: Final = 16 * 1024
 MAX_GROUP_SIZE: Final = 100_000
 #: Every call repeats its stamps, so larger ones are uploaded once.
 MAX_INLINE_STAMPS_BYTES: Final = 512
+
+#: The environment variable that names a call's checkpoint.
+CHECKPOINT_VARIABLE: Final = "SWARM_CHECKPOINT"
 
 _PLAIN_NAME: Final = re.compile(r"[a-z0-9_.]{1,37}")
 
@@ -152,6 +156,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The inputs that the root block of ``arguments`` links to.
     parts: Annotated[tuple[ArgumentPart, ...], msgspec.Meta(max_length=100)] = ()
     group: Group | None = None
+    #: If set, the call has a checkpoint, and its lease lasts this much longer than usual.
+    away_s: Annotated[float, msgspec.Meta(gt=0, le=MAX_AWAY_S)] | None = None
 
     @property
     def entry(self) -> str:
@@ -237,6 +243,12 @@ def name_function(kind: str, spec: Mapping[str, Any]) -> str:
     if kind == CODE_KIND and isinstance(function, str):
         kind = name_kind(function)
     return kind.removeprefix(KIND_PREFIX)
+
+
+def read_away_s(spec: Mapping[str, Any]) -> float | None:
+    """Return a call's ``away_s``. The worker fails a call whose spec is invalid."""
+    away_s = spec.get("away_s")
+    return float(away_s) if isinstance(away_s, int | float) and 0 < away_s <= MAX_AWAY_S else None
 
 
 def read_bundle(kind: str, spec: Mapping[str, Any]) -> str | None:

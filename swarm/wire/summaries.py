@@ -24,6 +24,8 @@ class WorkerCalls(Response, frozen=True, kw_only=True):
     failed: int
     running: int
     run_times: RunTimes | None = None
+    #: If the worker is offline, the time until which a call with a checkpoint waits for it.
+    away_until: float | None = None
 
 
 class SlowCall(Response, frozen=True, kw_only=True):

@@ -12,6 +12,7 @@ from swarm.ipfs.blocks import BlockStore
 from swarm.model import Cid
 from swarm.protocol.identity import lock_directory
 from swarm.system.process.retention import delete_tree
+from swarm.worker.checkpoints import CHECKPOINTS_DIRECTORY, delete_checkpoint
 from swarm.worker.copies import COPIES_DIRECTORY
 from swarm.worker.inputs.service import INPUTS_DIRECTORY
 from swarm.worker.outbox.journal import open_journal
@@ -20,7 +21,7 @@ from swarm.worker.run import BLOCKS_DIRECTORY, JOURNAL_FILE
 
 
 def delete_caches(directory: Path) -> None:
-    """Delete inputs and delivered results from a data directory. Keys, vouchers and undelivered results stay.
+    """Delete inputs, checkpoints and delivered results. Keys, vouchers and undelivered results stay.
 
     Raises:
         DirectoryLocked: A worker uses the directory.
@@ -28,6 +29,9 @@ def delete_caches(directory: Path) -> None:
     """
     with lock_directory(directory):
         delete_tree(directory / INPUTS_DIRECTORY)
+        for checkpoint in list((directory / CHECKPOINTS_DIRECTORY).glob("*/")):
+            delete_checkpoint(checkpoint)
+        delete_tree(directory / CHECKPOINTS_DIRECTORY)
         journal_file = directory / JOURNAL_FILE
         if journal_file.exists() and (undelivered := trio.run(_list_undelivered, journal_file)):
             with closing(BlockStore(directory / BLOCKS_DIRECTORY, max_bytes=None)) as blocks:

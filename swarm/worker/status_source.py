@@ -143,7 +143,7 @@ class StatusSource:
             left_jobs=len(self._machine.handshake.hello.filter.left_jobs)
             if self._machine.handshake.hello.filter
             else 0,
-            tasks_running=self._machine.leases.working,
+            tasks_running=self._machine.leases.working - self._machine.leases.count_suspended(),
             memory_bytes=sum(usage.memory_bytes for usage in usages) if usages else None,
             disk_bytes=self._cache.total_bytes + self._storage.total_bytes,
             month_bytes=self._cap and self._cap.limit_bytes - self._cap.remaining_bytes,

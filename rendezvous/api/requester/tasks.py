@@ -28,11 +28,11 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.cores import HeldCores
 from rendezvous.ledger.readers.jobs import slowest_s
 from rendezvous.ledger.tasks.explain import MAX_COUNTED, Competition
-from swarm.content.calls import CODE_KIND
+from swarm.content.calls import CODE_KIND, read_away_s
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Status, TaskId
 from swarm.protocol.poll import Outcome
 from swarm.system.text.counts import number_of
-from swarm.system.text.durations import age
+from swarm.system.text.durations import age, format_time
 from swarm.system.text.forecast import Forecast
 from swarm.wire import (
     MAX_INT,
@@ -86,6 +86,8 @@ class WhyView(Response, frozen=True):
     outage: str | None = None
     #: The clauses of ``message`` that say who holds the cores which the task could use.
     holders: tuple[str, ...] = ()
+    #: The time until which a call with a checkpoint waits for its worker, if that is offline.
+    away_until: float | None = None
 
 
 class TaskIds(Request, frozen=True):
@@ -170,7 +172,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     def read(
         reader: LedgerReader,
     ) -> tuple[TaskView, list[tuple[WorkerRef, Refusal | None]], Refusal | None, dict[WorkerRef, int]] | None:
-        view = reader.task(task_id, owner)
+        view = reader.task(task_id, owner, now=now)
         if view is None:
             return None
         paused = check_paused(pauses_of(reader.pauses()), host=view.host, job=view.job)
@@ -190,10 +192,11 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
     refusals = [(ref, explain_stall(workers[ref], refusal)) for ref, refusal in refusals]
     outages = () if view.status in TERMINAL else find_outages(server)
     holders: list[str] = []
+    away_until = _find_away_until(server, view, now=now)
     if outages:
         message = f"{outages[0].message}; {outages[0].hint}"
     elif view.status == Status.ACTIVE:
-        message = _describe_holder(server, view)
+        message = _describe_holder(server, view, away_until)
     else:
         eligible = [ref for ref, refusal in refusals if refusal is None]
         message = _explain(
@@ -214,6 +217,7 @@ async def explain_task(server: ApiServer, task_id: TaskId, owner: str | None) ->
         output=_get_recent_output(server, view),
         outage=outages[0].code if outages else None,
         holders=tuple(holders),
+        away_until=away_until,
         workers=tuple(
             WorkerWhy(
                 worker=ref.address,
@@ -232,9 +236,23 @@ def _get_recent_output(server: ApiServer, view: TaskView) -> str:
     return "".join(app.get_recent_output(view) for app in server.apps)
 
 
-def _describe_holder(server: ApiServer, view: TaskView) -> str:
+def _find_away_until(server: ApiServer, view: TaskView, *, now: float) -> float | None:
+    """Return the end of the lease of a call with a checkpoint, if its worker is offline. ``now`` is the view's time."""
+    if view.lease_s is None or not choose_rules(view.kind, view.urls).survives_outages or not read_away_s(view.spec):
+        return None
     holder = server.fleet.get(WorkerRef(view.assignee or "", view.instance or ""))
-    message = f"the task is running on {holder.name if holder else view.assignee}"
+    return None if holder is not None and server.fleet.is_live(holder) else now + view.lease_s
+
+
+def _describe_holder(server: ApiServer, view: TaskView, away_until: float | None) -> str:
+    holder = server.fleet.get(WorkerRef(view.assignee or "", view.instance or ""))
+    name = holder.name if holder else view.assignee
+    if away_until is not None:
+        return (
+            f"its worker {name} is away, and keeps the call until {format_time(away_until)}; "
+            f"to start it elsewhere without its checkpoint, run: swarm retry {view.id}"
+        )
+    message = f"the task is running on {name}"
     if holder is None or not server.fleet.is_live(holder):
         if choose_rules(view.kind, view.urls).survives_outages:
             return f"{message}, which is offline; to move the call now, run: swarm retry {view.id}"

@@ -169,7 +169,7 @@ def encode_requirements(requirements: Requirements) -> str:
     key: dict[str, Any] = {"kind": requirements.kind, "tier": requirements.tier}
     if requires:
         key["requires"] = requires
-    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker", "function"):
+    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker", "function", "away_s"):
         if (value := getattr(requirements, name)) is not None:
             key[name] = value
     if requirements.passed_over:
@@ -204,6 +204,7 @@ def decode_requirements(key: str) -> Requirements:
         max_per_worker=values.get("max_per_worker"),
         function=values.get("function"),
         confirms_errors=values.get("confirms_errors", False),
+        away_s=values.get("away_s"),
         suspect=values.get("suspect", False),
         from_quarantine=values.get("careful", False),
         parked=values.get("parked", False),

@@ -116,6 +116,7 @@ class Requirements:
         max_per_worker: the number of the job's calls that one worker may hold.
         function: the function of calls that bring their code, which all have one kind.
         confirms_errors: see ``Call``.
+        away_s: see ``Call``.
     """
 
     tier: str
@@ -140,6 +141,7 @@ class Requirements:
     max_per_worker: int | None = None
     function: str | None = None
     confirms_errors: bool = False
+    away_s: float | None = None
 
     @cached_property
     def rules(self) -> FamilyRules:

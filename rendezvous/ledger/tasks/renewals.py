@@ -2,6 +2,9 @@
 
 A worker keeps computing a call while it cannot reach the root. If it returns before the task has moved, its lease is
 resumed with the same fence. Its reports then pass ``assignee.check_lease`` like any others.
+
+Each renewal of a call with a checkpoint adds its ``away_s``. A grant does not, because it may never reach the worker.
+The worker is told only the usual duration, so that it renews as often as for any call.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.policy.leases import call_lease_s
+from rendezvous.ledger.policy.leases import MAX_CHECKPOINT_HOLD_S, call_lease_s
 from rendezvous.ledger.policy.retry import longest_call_hold_s, longest_hold_s
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_assignee, is_resumable
@@ -33,26 +36,39 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
     A function call's ``max_run_s`` excludes transfers and imports, so its lease is renewed for longer.
 
     Returns:
-        The remaining duration of the lease in seconds.
+        The remaining duration of the lease in seconds, for the worker.
     """
     until = row.lease_until or tx.now
     held_s = tx.now - (row.granted_at or tx.now)
     if held_s < row.max_run_s or row.requirements.rules.times_itself:
-        until = max(until, _compute_lease_end(tx, row))
-        row.lease_until = until
+        row.lease_until = max(until, _compute_lease_end(tx, row, away_s=row.requirements.away_s))
         tx.transition(row, Transition.RENEW, Status.ACTIVE, Actor.ASSIGNEE)
-    return until - tx.now
+    return compute_usual_end(tx, row) - tx.now
 
 
-def _compute_lease_end(tx: Transaction, row: TaskRow) -> float:
+def compute_usual_end(tx: Transaction, row: TaskRow) -> float:
+    """Return the end of a live lease, without the time for which it waits for an absent worker."""
+    until = row.lease_until or tx.now
+    return until if row.requirements.away_s is None else min(until, _compute_lease_end(tx, row))
+
+
+def _compute_lease_end(tx: Transaction, row: TaskRow, *, away_s: float | None = None) -> float:
     """Return the time at which a lease would end if it were renewed now."""
     rules = row.requirements.rules
     granted_at = row.granted_at or tx.now
     lease_s = tx.lease_s(row.requirements.kind)
     if rules.survives_outages:
         lease_s = max(lease_s, call_lease_s(tx.now - granted_at))
-    hold_s = longest_call_hold_s(row.max_run_s) if rules.times_itself else longest_hold_s(row.max_run_s)
-    return min(tx.now + lease_s, granted_at + hold_s, row.expires_at)
+    return min(tx.now + lease_s + (away_s or 0.0), granted_at + _compute_hold_s(row), row.expires_at)
+
+
+def _compute_hold_s(row: TaskRow) -> float:
+    """Return the longest time for which one grant of a task can last."""
+    if row.requirements.away_s is not None:
+        return MAX_CHECKPOINT_HOLD_S
+    if row.requirements.rules.times_itself:
+        return longest_call_hold_s(row.max_run_s)
+    return longest_hold_s(row.max_run_s)
 
 
 def may_resume(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
@@ -91,7 +107,7 @@ def resume_running_call(tx: Transaction, row: TaskRow, worker: int, fence: int) 
     if not _is_affordable(tx, row, worker):
         return False
     _count_as_running(tx, row, worker)
-    _resume_lease(tx, row, until=_compute_lease_end(tx, row))
+    _resume_lease(tx, row, until=_compute_lease_end(tx, row, away_s=row.requirements.away_s))
     return True
 
 
@@ -137,9 +153,9 @@ def regrant_with_same_fence(tx: Transaction, row: TaskRow, *, lease_s: float) ->
 
 def postpone_expiry(tx: Transaction, row: TaskRow) -> None:
     """Give a long call that is being granted its whole timeout, however long it has been queued."""
-    if row.max_run_s <= MAX_RUN_S:
+    if row.max_run_s <= MAX_RUN_S and row.requirements.away_s is None:
         return
-    ends_at = tx.now + longest_call_hold_s(row.max_run_s)
+    ends_at = tx.now + _compute_hold_s(row)
     if ends_at > row.expires_at:
         row.expires_at = ends_at
         tx.db.write(_SET_EXPIRY, [{"expires_at": ends_at, "seq": row.seq}])

@@ -46,7 +46,7 @@ from rendezvous.ledger.tasks.failures import (
 )
 from rendezvous.ledger.tasks.faults import blame_failed_workers, record_failure, record_result
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
-from rendezvous.ledger.tasks.renewals import renew_lease, resume_for_report, resume_running_call
+from rendezvous.ledger.tasks.renewals import compute_usual_end, renew_lease, resume_for_report, resume_running_call
 from rendezvous.ledger.tasks.reservations import use_reservation
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
 from rendezvous.ledger.tasks.spot_checks import (
@@ -474,7 +474,7 @@ def _handle_held_lease(tx: Transaction, row: TaskRow | None, poll: PollState, re
         if renew:
             poll.renewed.append(RenewedLease(task=row.id, fence=row.fence, lease_s=renew_lease(tx, row)))
     elif not poll.outdated and resume_running_call(tx, row, poll.worker.n, ref.fence):
-        poll.renewed.append(RenewedLease(task=row.id, fence=row.fence, lease_s=(row.lease_until or tx.now) - tx.now))
+        poll.renewed.append(RenewedLease(task=row.id, fence=row.fence, lease_s=compute_usual_end(tx, row) - tx.now))
     elif row.status is Status.CANCELLED:
         poll.cancelled.append(row.id)
     elif row.status is not Status.COMPLETED:

@@ -33,7 +33,7 @@ from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
-from swarm.content.calls import CODE_KIND, name_function, read_bundle
+from swarm.content.calls import CODE_KIND, name_function, read_away_s, read_bundle
 from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
@@ -458,6 +458,7 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
             max_per_worker=read_max_per_worker(item.task.spec),
             function=name_function(item.task.kind, item.task.spec),
             confirms_errors=item.task.spec.get("confirms_errors") is True,
+            away_s=read_away_s(item.task.spec),
         )
         for item in new_tasks
     ]
@@ -527,6 +528,7 @@ def _requirements_key(
     max_per_worker: int | None,
     function: str,
     confirms_errors: bool,
+    away_s: float | None,
 ) -> str:
     decoded = msgspec.json.decode(requires, type=Requires)
     if is_trusted_only:
@@ -541,6 +543,7 @@ def _requirements_key(
         priority=priority if rules.takes_turns else None,
         resources=resources if rules.uses_process else None,
         function=function if kind == CODE_KIND else None,
+        away_s=away_s if rules.survives_outages else None,
     )
     if rules.depends_on_machine and confirms_errors:
         requirements = attrs.evolve(requirements, job=job, confirms_errors=True)

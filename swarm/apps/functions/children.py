@@ -21,6 +21,7 @@ from swarm.apps.functions.presence import Activity, Presence, get_activity
 from swarm.apps.functions.process import ChildDied, ChildProcess
 from swarm.apps.functions.resources import Machine, Reservations, describe_machine
 from swarm.apps.functions.watch import Limits, Watch
+from swarm.content.calls import CHECKPOINT_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.model import JobId, Reason
@@ -28,6 +29,7 @@ from swarm.system.process.settings import ENVIRONMENT_PREFIX
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import TaskBody
 from swarm.wire.workers import NO_RESOURCES, ONE_CORE, Resources
+from swarm.worker.checkpoints import Checkpoints
 from swarm.worker.preparations import MAX_UNUSED_S
 
 #: A worker holds about one second of extra calls. One that waits longer is released, so that another worker can run it.
@@ -64,6 +66,7 @@ class Needs:
         rank: Among the calls that wait, those with a lower rank go first.
         start_guest: Starts a child for sent code, given its variables. Such a child runs no other calls.
         reuse_key: An idle child of another owner may be renewed for this call, if it was started with the same key.
+        checkpoint: The directory of the call's checkpoint. Its child is new, and runs no other call.
     """
 
     function: str
@@ -74,6 +77,7 @@ class Needs:
     rank: int | None = None
     start_guest: Callable[[Mapping[str, str]], Awaitable[ChildProcess]] | None = None
     reuse_key: str | None = None
+    checkpoint: Path | None = None
 
 
 @attrs.define(eq=False)
@@ -103,6 +107,7 @@ class Children:
         stamps: The first stamp of each module that any child has imported.
         jobs: The jobs that have had calls here lately.
         watch: Enforces the owner's limits.
+        checkpoints: Set when the worker starts.
     """
 
     def __init__(
@@ -113,6 +118,7 @@ class Children:
         self.stamps: Final[dict[str, str]] = {}
         self.jobs: Final[dict[JobId, Presence]] = {}
         self.watch: Final = Watch(limits, self)
+        self.checkpoints: Checkpoints | None = None
         self._machine: Final = machine
         self._setup: Final = Setup(tuple(targets), privacy=privacy)
         self._environment: Final = environment
@@ -218,7 +224,7 @@ class Children:
         activity.resources = resources
         activity.reserved_at = trio.current_time()
         try:
-            child = await self._take_idle(needs) or await self._renew_idle(needs) or await self._start_another(needs)
+            child = await self._reuse_idle(needs) or await self._start_another(needs)
             activity.process = child.process
             child.job = None if needs.owner is None else activity.presence.job
             try:
@@ -230,6 +236,11 @@ class Children:
         finally:
             activity.release()
             self._reservations.release(resources)
+
+    async def _reuse_idle(self, needs: Needs) -> _Child | None:
+        if needs.checkpoint is not None:
+            return None
+        return await self._take_idle(needs) or await self._renew_idle(needs)
 
     async def _take_idle(self, needs: Needs) -> _Child | None:
         def is_usable(child: _Child) -> bool:
@@ -267,7 +278,8 @@ class Children:
         if child.process.is_crowded or not child.process.is_running:
             await self._stop(child)
             return
-        if not child.process.calls_left or (needs.is_managed and _has_grown(child, needs.function)):
+        is_used_up = not child.process.calls_left or needs.checkpoint is not None
+        if is_used_up or (needs.is_managed and _has_grown(child, needs.function)):
             await self._stop(child, is_graceful=True)
             return
         child.expires_at = trio.current_time() + MAX_IDLE_S if needs.is_managed else math.inf
@@ -303,6 +315,8 @@ class Children:
         free_gpus = [gpu for gpu in self._machine.gpus if gpu not in self._used_gpus]
         gpus = tuple(free_gpus[: (needs.resources or NO_RESOURCES).gpus])
         variables = self._machine.build_variables(needs.resources, gpus) if needs.is_managed else {}
+        if needs.checkpoint is not None:
+            variables = {**variables, CHECKPOINT_VARIABLE: str(needs.checkpoint)}
         self._used_gpus.update(gpus)
         try:
             return _Child(await self._start_process(needs, variables), needs.resources, gpus, needs.reuse_key)

@@ -25,6 +25,9 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 MAX_ATTEMPTS: Final = 20
 MAX_VERSION_CHARS: Final = 64
 
+DEFAULT_TIMEOUT_S: Final = 300
+DEFAULT_AWAY_S: Final = 3600.0
+
 #: Less than this is a mistake, such as ``memory=8``.
 MIN_MEMORY_BYTES: Final = 1_000_000
 
@@ -89,7 +92,7 @@ def task(function: Function, /) -> Function: ...
 @overload
 def task(
     *,
-    timeout: float = ...,
+    timeout: float | None = ...,
     attempts: int | None = ...,
     version: str | None = ...,
     deterministic: bool = ...,
@@ -106,7 +109,7 @@ def task(
     function: Callable[..., Any] | None = None,
     /,
     *,
-    timeout: float = 300,
+    timeout: float | None = None,
     attempts: int | None = None,
     version: str | None = None,
     deterministic: bool = False,
@@ -123,7 +126,8 @@ def task(
 
     Args:
         function: The function, if the decorator is used without parentheses.
-        timeout: The number of seconds after which an attempt is killed, up to seven days.
+        timeout: The number of seconds after which an attempt is killed, up to seven days. The default is 300,
+            or seven days with a checkpoint.
         attempts: The number of times to try a call that raises an exception, times out or crashes, up to 20. By
             default, an exception is final, and the other failures get three attempts.
         version: Calls run only on workers that have this version of the function. The default is a digest of its
@@ -148,6 +152,8 @@ def task(
             def count_words(text: str) -> int:
                 return len(text.split())
     """
+    if timeout is None:
+        timeout = MAX_CALL_RUN_S if checkpoint else DEFAULT_TIMEOUT_S
     _check_options(timeout, attempts, version)
     resources = _read_resources(cores, memory, gpus)
     away_s = read_away_s(away, checkpoint=checkpoint)

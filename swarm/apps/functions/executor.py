@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 import math
 import os
-from collections.abc import Callable
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -117,17 +117,19 @@ class FunctionExecutor:
             if call.group is not None:
                 job = _GroupJob(call, tools, needs, inputs, prepared, initializer)
                 return await self._run_group(GroupRun(call.group, task, is_compared=call.is_compared), job)
-            async with JobCore(), self._children.borrow(needs) as child:
+            async with JobCore(), self._borrow(needs, call, task, tools) as (child, earlier_s):
                 on_borrowed(child)
                 started_at = trio.current_time()
                 prepared = prepared or await _prepare(call, tools, inputs)
                 await self._set_up(child, call, needs, initializer, task.max_run_s)
                 differences = self._compare(child, call.stamps or {})
                 if not differences:
-                    response, record, attachments = await _run_call(child, prepared, task.max_run_s, tools)
+                    response, record, attachments = await _run_call(
+                        child, prepared, task.max_run_s, tools, earlier_s=earlier_s
+                    )
                     differences = self._compare(child, call.stamps or {})  # the call may import further modules
                 output = child.take_output()
-                took_s = trio.current_time() - started_at
+                took_s = earlier_s + trio.current_time() - started_at
         _check_differences(call, differences, output)
         undone = tuple(sorted(response.undone))
         if response.reason is not None:
@@ -173,6 +175,23 @@ class FunctionExecutor:
             child.calls_left = call.max_calls_per_child or math.inf
             await self._initialize(child, initializer, timeout_s)
         await self._load(child, call)
+
+    @asynccontextmanager
+    async def _borrow(
+        self, needs: Needs, call: Call, task: TaskBody, tools: Tools
+    ) -> AsyncIterator[tuple[ChildProcess, float]]:
+        """Yield a child, and the time for which the call has run before it was resumed."""
+        checkpoints = self._children.checkpoints
+        if call.away_s is None or checkpoints is None:
+            async with self._children.borrow(needs) as child:
+                yield child, 0.0
+            return
+        async with (
+            checkpoints.open(task, tools.fence, call.away_s) as checkpoint,
+            self._children.borrow(attrs.evolve(needs, checkpoint=checkpoint.files)) as child,
+            checkpoints.track(checkpoint),
+        ):
+            yield child, checkpoint.earlier_s
 
     async def _initialize(self, child: ChildProcess, initializer: _Prepared | None, timeout_s: float) -> None:
         if initializer is None:
@@ -385,7 +404,13 @@ async def _run_stretch(child: ChildProcess, group: GroupRun, prepared: _Prepared
 
 
 async def _run_call(
-    child: ChildProcess, prepared: _Prepared, timeout_s: float, tools: Tools, *, group: GroupRun | None = None
+    child: ChildProcess,
+    prepared: _Prepared,
+    timeout_s: float,
+    tools: Tools,
+    *,
+    group: GroupRun | None = None,
+    earlier_s: float = 0.0,
 ) -> tuple[Response, bytes, tuple[ContentRef, ...]]:
     """Run a call, and store the files that it returns before another call can change them."""
     request = prepared.request
@@ -393,7 +418,7 @@ async def _run_call(
     directory = None if is_plain_local else child.prepare_directory()
     if directory is not None:
         request = msgspec.structs.replace(request, temporary_path=os.fsencode(directory))
-    response, record = await _exchange(child, request, prepared.body, timeout_s, group=group)
+    response, record = await _exchange(child, request, prepared.body, timeout_s, group=group, earlier_s=earlier_s)
     await child.finish_call(response, tools)
     files = [Path(os.fsdecode(path)) for path in response.files]
     attachments = []
@@ -411,7 +436,13 @@ async def _run_call(
 
 
 async def _exchange(
-    child: ChildProcess, request: Request, body: bytes, timeout_s: float, *, group: GroupRun | None = None
+    child: ChildProcess,
+    request: Request,
+    body: bytes,
+    timeout_s: float,
+    *,
+    group: GroupRun | None = None,
+    earlier_s: float = 0.0,
 ) -> tuple[Response, bytes]:
     """Send a request, and return its last response. A group takes the earlier ones, and its output."""
 
@@ -425,7 +456,7 @@ async def _exchange(
         await child.send(await child.share(request), body)
         answer = None
         while answer is None:
-            if not await child.wait_for_output(timeout_s):
+            if not await child.wait_for_output(max(0.0, timeout_s - earlier_s)):
                 detail = f"the call did not finish within {timeout_s:g} s"
                 raise TaskFailed(Reason.RUN_TOO_LONG, detail, retryable=True, report=report_output())
             answer = await (_receive(child) if group is None else group.receive(child))

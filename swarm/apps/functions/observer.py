@@ -169,7 +169,7 @@ class Observer(Reporter):
     def _name_path(self, path: Any, *, is_missing: bool = False) -> str | None:
         """Return the name under which a search for a path is reported, or None if it is a library's own business."""
         frame = None if isinstance(path, int) or self._is_shared(os.fsdecode(path)) else find_caller()
-        if frame is None:
+        if frame is None or self._is_in_checkpoint(os.fsdecode(path)):
             return None
         name = self._shorten(os.path.abspath(os.fsdecode(path)))
         if self._is_own(frame):

@@ -38,6 +38,7 @@ from swarm.apps.functions.wrappers import (
     watch_failures,
     watch_method,
 )
+from swarm.content.calls import CHECKPOINT_VARIABLE
 from swarm.content.environment import (
     DOUBTFUL_VARIABLE,
     HOME,
@@ -51,6 +52,7 @@ from swarm.content.environment import (
     Kind,
     stamp_variable,
 )
+from swarm.content.layout import find_root
 from swarm.content.locales import mark_missing_locales
 
 _IMPORT_SYSTEM: Final = ("_frozen_importlib", "_frozen_importlib_external", "importlib")
@@ -133,6 +135,7 @@ class Reporter(CallWatcher, abc.ABC):
         self._own_files: Final = frozenset(() if files is None else files.layout.list_code_files())
         self._code: Final = f"{code}/"
         self._bundle: Final = f"{code.parent}/"
+        self._checkpoint: Final = os.environ.get(CHECKPOINT_VARIABLE)
         self._home: Final = os.path.expanduser("~")
         #: A directory that only this process uses.
         self._private: Final = f"{code.parent}/home" if in_place or (view and view.prefix) else self._home
@@ -287,6 +290,10 @@ class Reporter(CallWatcher, abc.ABC):
             return self._in_place.is_shared(path)
         return self._view is not None and bool(self._view.recorder.is_shared(self._view.layout.resolve(path)))
 
+    def _is_in_checkpoint(self, path: str) -> bool:
+        """Return whether a path belongs to the call's checkpoint, which the caller neither has nor expects."""
+        return self._checkpoint is not None and find_root(os.path.abspath(path), [self._checkpoint]) is not None
+
     def _shorten(self, path: str) -> str:
         """Return the form of an absolute path in a report."""
         for directory, name in ((tempfile.tempdir or os.environ.get("TMPDIR"), TEMPORARY), (self._home, HOME)):
@@ -330,7 +337,7 @@ class Reporter(CallWatcher, abc.ABC):
         if is_withheld and (WITHHELD_VARIABLES[name] or (self._is_in_call() and self._is_own(find_caller()))):
             self._missed.add(name)
             self._doubt(Kind.WITHHELD, name)
-        frame = None if (Kind.VARIABLE, key) in self._seen else find_caller()
+        frame = None if (Kind.VARIABLE, key) in self._seen or name == CHECKPOINT_VARIABLE else find_caller()
         if frame is None:
             return
         if self._lacks_doubtful(name) or (self._is_own(frame) and (frame.f_code, frame.f_lasti) != self._iteration):
@@ -369,7 +376,8 @@ class Reporter(CallWatcher, abc.ABC):
         else:
             paths = self._view.report_unshared(with_hidden=self._is_supervised)
         if self._written:
-            paths += filter(os.path.isfile, self._written - self._known)
+            written = (path for path in self._written - self._known if not self._is_in_checkpoint(path))
+            paths += filter(os.path.isfile, written)
             self._written = set()
         if paths and self._in_place is None:
             paths = [path for path in paths if not self._shorten(path).startswith(TEMPORARY)]

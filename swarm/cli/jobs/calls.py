@@ -11,11 +11,11 @@ import click
 
 from swarm.cli.tables import Short, print_pairs, print_table
 from swarm.content.call_reports import decode_report
-from swarm.content.calls import read_bundle
+from swarm.content.calls import read_away_s, read_bundle
 from swarm.content.task_names import measure_elapsed_s, name_task, read_call_number, read_error
 from swarm.model import Status
 from swarm.system.text.counts import format_counts
-from swarm.system.text.durations import format_run_time
+from swarm.system.text.durations import format_run_time, format_time
 from swarm.system.text.ids import shorten_address, shorten_id
 from swarm.system.text.terminal import escape_line, fit
 from swarm.wire import TaskView
@@ -84,6 +84,13 @@ def _print_workers(summary: CallSummary) -> None:
     print_table(columns, rows, empty="", cut=("worker",))
     if len(summary.workers) > MAX_WORKERS:
         click.echo(f"and {len(summary.workers) - MAX_WORKERS:,} more workers, which --json lists")
+    away = [worker for worker in summary.workers if worker.away_until]
+    for worker in away[:MAX_WORKERS]:
+        click.echo(fit(f"{escape_line(worker.name)} {_describe_absence(worker.away_until or 0.0)}", sys.stdout))
+
+
+def _describe_absence(until: float) -> str:
+    return f"is away, and can resume from its checkpoint until {format_time(until)}"
 
 
 def print_calls(tasks: Sequence[TaskView], names: Mapping[str, str]) -> None:
@@ -114,7 +121,7 @@ def describe_causes(task: TaskView) -> list[tuple[str, object]]:
     return [] if error is None else [("caused by", cause) for cause in error.describe_causes()]
 
 
-def describe_call(task: TaskView) -> Iterator[tuple[str, object]]:
+def describe_call(task: TaskView, client: Client) -> Iterator[tuple[str, object]]:
     """Yield the lines of ``swarm show`` that only a call has."""
     bundle = read_bundle(task.kind, task.spec)
     version = None if bundle else task.requires.versions.get(task.kind)
@@ -123,6 +130,9 @@ def describe_call(task: TaskView) -> Iterator[tuple[str, object]]:
     yield "number", read_call_number(task.urls, task.meta)
     if (elapsed_s := measure_elapsed_s(task, time.time())) is not None:
         yield "elapsed", format_run_time(elapsed_s)
+    if task.status == Status.ACTIVE and read_away_s(task.spec):
+        until = client.why(task.id).get("away_until")
+        yield "checkpoint", f"its worker {_describe_absence(until)}" if until else "on its worker"
 
 
 def print_output(task: TaskView, client: Client) -> None:

@@ -212,7 +212,7 @@ def _show_task(client: Client, task: TaskView, as_json: bool) -> None:
         worker = f"{names[worker]} ({worker})"
     progress = [("attempts", f"{task.attempts} of {task.max_attempts}"), ("worker", worker), ("via", task.via)]
     if is_call_task(task):
-        pairs += [subject, *calls.describe_call(task), *progress]
+        pairs += [subject, *calls.describe_call(task, client), *progress]
     else:
         pairs += [("kind", task.kind), subject, *progress, ("spec", task.spec), ("meta", task.meta)]
     pairs += [("result", task.result)]

@@ -41,8 +41,8 @@ _REMOVE_LATER: Final = (
 def uninstall(yes: bool, **options: Any) -> None:
     """Remove the one-line installer's directory, and the worker's service.
 
-    Cached inputs and results are deleted too. The worker's keys, vouchers and undelivered results are kept. If ether
-    may belong to the keys, this asks first.
+    Cached inputs, results and checkpoints are deleted too. The worker's keys, vouchers and undelivered results are
+    kept. If ether may belong to the keys, this asks first.
     """
     home = find_installation()
     if home is None:

@@ -29,6 +29,7 @@ ENVIRONMENT_PREFIX: Final = "SWARM_"
 OTHER_VARIABLES: Final = frozenset(
     {
         "SWARM_CACHE",
+        "SWARM_CHECKPOINT",
         "SWARM_IPFS",
         "SWARM_IPFS_TOKEN",
         "SWARM_JOURNAL_MB",

@@ -120,7 +120,7 @@ class InputCache:
         evict_results: Deletes the results that are no longer needed.
 
     Attributes:
-        total_bytes: The size of all inputs, counting incomplete ones in full.
+        total_bytes: The size of all inputs, counting incomplete ones in full, and of the checkpoints.
     """
 
     def __init__(
@@ -243,6 +243,17 @@ class InputCache:
                 detail = f"the code's packages need more than {size_bytes:,} bytes, which exceeds this worker's free "
                 detail += f"space or its --max-disk of {self.max_bytes:,}"
                 raise TaskFailed(INPUT_TOO_LARGE, detail, retryable=True) from None
+
+    async def count_other(self, added_bytes: int, *, size_bytes: int) -> bool:
+        """Count the growth of a directory that cannot be evicted. Return False if there is no room for its new size."""
+        self.total_bytes += added_bytes
+        if added_bytes > 0:
+            async with self._admitting:
+                try:
+                    await self._make_room(1, kept_bytes=size_bytes)
+                except (TaskDeferred, TaskFailed):
+                    return False
+        return True
 
     async def evict(self, size_bytes: int) -> None:
         """Delete unused inputs until this many bytes have been freed, or none is left."""

@@ -68,8 +68,11 @@ class LeaseControl:
         self._leased.notify()
 
     def stop(self, stop: Stop) -> None:
-        """Stop the execution of a lease that has ended."""
-        log.info("lease_ended", task_id=stop.task, fence=stop.fence, why=stop.why)
+        """Stop the execution of a lease that has ended or is suspended."""
+        if stop.why is StopReason.SUSPENDED:
+            log.info("call_suspended", task_id=stop.task, fence=stop.fence)
+        else:
+            log.info("lease_ended", task_id=stop.task, fence=stop.fence, why=stop.why)
         self.executions.stop(stop.fence, stop.why)
 
     def release(self, fence: int, why: StopReason = StopReason.RELEASED) -> None:

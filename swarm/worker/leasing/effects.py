@@ -30,6 +30,8 @@ class StopReason(enum.StrEnum):
     SUPERSEDED = "superseded"
     #: The worker released the lease, at shutdown or because of a local problem.
     RELEASED = "released"
+    #: The same for a call with a checkpoint, whose lease the worker keeps.
+    SUSPENDED = "suspended"
 
 
 class Decision(enum.StrEnum):

@@ -13,9 +13,10 @@ from typing import Final
 
 import attrs
 
+from swarm.content.calls import name_function
 from swarm.model import TaskId
 from swarm.protocol.poll import Done, Held, Released, Renewed
-from swarm.wire import MAX_SLOTS
+from swarm.wire import MAX_SLOTS, TaskBody
 from swarm.worker.leasing.effects import Decision, Effect, Entry, Settled, Shelved, Stop, StopReason
 from swarm.worker.leasing.reports import ReportQueue, is_push_back
 
@@ -39,6 +40,8 @@ class Stage(enum.Enum):
     #: Granted, and waiting for a slot or for permission to send its first request.
     WAITING = enum.auto()
     RUNNING = enum.auto()
+    #: A call with a checkpoint has been stopped, and waits to be resumed. Its slot is kept for it.
+    SUSPENDED = enum.auto()
     #: The result is being stored.
     STORING = enum.auto()
     #: The result is in the journal and is being uploaded. Occupies no slot.
@@ -79,6 +82,8 @@ class Lease:
     is_withdrawn: bool = False
     #: The task has been counted towards the worker's throughput before its report.
     is_counted: bool = False
+    #: The call is suspended instead of released (see ``swarm.worker.checkpoints``).
+    has_checkpoint: bool = False
     renew_at: float = attrs.field(init=False)
 
     def __attrs_post_init__(self) -> None:
@@ -101,7 +106,7 @@ class Lease:
         A call keeps computing, and no further requests are sent. The outcome is still reported, and the root decides
         whether to accept it.
         """
-        return self.stage in (Stage.STORING, Stage.UPLOADING, Stage.REPORTING) or (
+        return self.stage in (Stage.SUSPENDED, Stage.STORING, Stage.UPLOADING, Stage.REPORTING) or (
             self.stage is Stage.RUNNING and (self.has_fetched or self.is_call)
         )
 
@@ -115,6 +120,13 @@ class Lease:
         self.acknowledged_at = sent_at
         self.lease_s = lease_s
         self.renew_at = sent_at + lease_s * RENEW_AFTER_SHARE
+
+
+def _build_expired_lease(task: TaskId, fence: int, stage: Stage, now: float) -> Lease:
+    acknowledged_at = now - RECOVERED_LEASE_S
+    return Lease(
+        task=task, fence=fence, acknowledged_at=acknowledged_at, lease_s=RECOVERED_LEASE_S, granted_at=now, stage=stage
+    )
 
 
 class LeaseTable:
@@ -145,6 +157,9 @@ class LeaseTable:
         if self._first_renewal_at is None:
             self._first_renewal_at = min((lease.renew_at for lease in self), default=math.inf)
         return self._first_renewal_at
+
+    def count_suspended(self) -> int:
+        return sum(lease.stage is Stage.SUSPENDED for lease in self)
 
     def held_s(self, fence: int, now: float) -> float:
         """Return the time since a lease was received, or 0 if it has ended."""
@@ -232,23 +247,38 @@ class LeaseTable:
         The lease counts as expired until it is renewed. The root does not renew it if it already has the result.
         """
         if len(self.by_fence) < MAX_HELD:
-            lease = Lease(
-                task=task,
-                fence=fence,
-                acknowledged_at=now - RECOVERED_LEASE_S,
-                lease_s=RECOVERED_LEASE_S,
-                granted_at=now,
-                stage=Stage.UPLOADING,
-            )
-            self.add(lease)
+            self.add(_build_expired_lease(task, fence, Stage.UPLOADING, now))
+
+    def restore_call(self, task: TaskBody, fence: int, now: float) -> Lease:
+        """Restore the lease of a call with a checkpoint. It is suspended, unless its result is being uploaded."""
+        if fence not in self.by_fence:
+            self.add(_build_expired_lease(task.id, fence, Stage.SUSPENDED, now))
+        lease = self.by_fence[fence]
+        lease.has_checkpoint = True
+        lease.is_call = True
+        lease.function = name_function(task.kind, task.spec)
+        lease.is_paid = task.voucher_wei is not None
+        lease.job = task.job
+        return lease
+
+    def resume(self, lease: Lease, now: float) -> None:
+        """Let a slot start a suspended call again."""
+        lease.granted_at = now
+        self._set_stage(lease, Stage.WAITING)
+
+    def renew_now(self, lease: Lease) -> None:
+        lease.renew_at = -math.inf
+        self._first_renewal_at = None
 
     # Release
 
     def release(self, fence: int, now: float, why: StopReason = StopReason.RELEASED) -> list[Stop]:
-        """Release a lease without using up an attempt."""
+        """Release a lease without using up an attempt, or suspend an unfinished call that has a checkpoint."""
         lease = self.by_fence.get(fence)
         if lease is None or lease.stage is Stage.REPORTING:
             return []
+        if lease.stage is Stage.UPLOADING:  # its result cannot be delivered
+            lease.has_checkpoint = False
         return [self._release(lease, now, why)]
 
     def release_unfinished(self, now: float) -> list[Effect]:
@@ -256,14 +286,17 @@ class LeaseTable:
         return self.release_stages({Stage.WAITING, Stage.RUNNING}, now, keep_calls=True)
 
     def release_all(self, now: float, *, keep_calls: bool = False) -> list[Effect]:
-        """Release every task that is not already being reported."""
-        return self.release_stages(set(Stage) - {Stage.REPORTING}, now, keep_calls=keep_calls)
+        """Release every task that is not already suspended or being reported."""
+        return self.release_stages(set(Stage) - {Stage.SUSPENDED, Stage.REPORTING}, now, keep_calls=keep_calls)
 
     def release_stages(self, stages: Container[Stage], now: float, *, keep_calls: bool = False) -> list[Effect]:
         leases = [lease for lease in self if lease.stage in stages and not (keep_calls and lease.is_call)]
         return [self._release(lease, now, StopReason.RELEASED) for lease in leases]
 
     def _release(self, lease: Lease, now: float, reason: StopReason) -> Stop:
+        if lease.has_checkpoint:
+            self._set_stage(lease, Stage.SUSPENDED)
+            return Stop(task=lease.task, fence=lease.fence, why=StopReason.SUSPENDED)
         self.reports.add(Released(task=lease.task, fence=lease.fence), now)
         return self.stop(lease, reason)
 
@@ -325,6 +358,12 @@ class LeaseTable:
         for renewal in renewals:
             if (lease := self.by_fence.get(renewal.fence)) is not None:
                 lease.renew(sent_at=sent_at, lease_s=renewal.lease_s)
+
+    def list_unrenewed(self, held: Iterable[Held], renewals: Iterable[Renewed]) -> set[int]:
+        """Return the fences of the suspended calls that a poll failed to renew, because their tasks have ended."""
+        leases = (self.by_fence.get(entry.fence) for entry in held if entry.renew)
+        suspended = {lease.fence for lease in leases if lease is not None and lease.stage is Stage.SUSPENDED}
+        return suspended - {renewal.fence for renewal in renewals}
 
     def apply_verdicts(self, verdicts: Iterable[Settled]) -> Iterator[Effect]:
         """End the leases of settled reports. An unreadable result keeps its lease for another upload."""

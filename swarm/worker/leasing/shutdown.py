@@ -2,7 +2,8 @@
 
 The first stop request lets running tasks finish within a grace period. The second releases them immediately. After
 Ctrl-C, calls get as long as they need unless ``--grace`` is set. SIGTERM and SIGHUP always have a limit, because a
-supervisor kills a process that takes too long to stop. Closing resources is left to the caller.
+supervisor kills a process that takes too long to stop. A call with a checkpoint gets only the grace period, and is then
+suspended until the next start. Closing resources is left to the caller.
 """
 
 from __future__ import annotations
@@ -81,6 +82,8 @@ async def drain_on_stop(
         apply(machine.leases.release_all(clock()))
         with trio.move_on_after(RELEASE_TIMEOUT_S):
             await _wait_until_settled(machine, wake)
+    if suspended := machine.leases.count_suspended():
+        say(f"Suspended {number_of(suspended, 'call')} with a checkpoint. To resume, start this worker again.")
     log.info("drained", settled=machine.settled)
 
 
@@ -99,14 +102,15 @@ async def _cancel_on_second_stop(
 
 async def _count_down(machine: StateMachine, grace_s: float, say: Callable[[str], None], *, counts_calls: bool) -> None:
     for remaining_s in range(math.ceil(grace_s), 0, -1):
-        working = sum(lease.is_working for lease in machine.leases if counts_calls or not lease.is_call)
+        leases = [lease for lease in machine.leases if counts_calls or not lease.is_call or lease.has_checkpoint]
+        working = sum(lease.is_working and lease.stage is not Stage.SUSPENDED for lease in leases)
         if working:
             say(f"Finishing {number_of(working, 'task')}, {remaining_s} s left. {_HOW_TO_STOP}")
         await trio.sleep(COUNTDOWN_INTERVAL_S)
 
 
 def _list_calls(machine: StateMachine) -> list[Lease]:
-    return [lease for lease in machine.leases if lease.is_call]
+    return [lease for lease in machine.leases if lease.is_call and not lease.has_checkpoint]
 
 
 async def _report_calls(machine: StateMachine, clock: Callable[[], float], say: Callable[[str], None]) -> None:

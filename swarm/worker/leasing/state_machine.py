@@ -102,8 +102,10 @@ class StateMachine:
 
     @property
     def settled(self) -> bool:
-        """True if no leases, reports or polls are outstanding."""
-        return not self.leases and not self.leases.reports and self.polls.in_flight is None
+        """True if no leases, reports or polls are outstanding, apart from suspended calls."""
+        if self.leases.reports or self.polls.in_flight is not None:
+            return False
+        return all(lease.stage is Stage.SUSPENDED for lease in self.leases)
 
     # Events
 
@@ -284,7 +286,7 @@ class StateMachine:
             self.leases.apply_verdicts(self.leases.reports.apply_outcomes(poll.reports, response.outcomes, now))
         )
         self.leases.apply_renewals(response.renewed, sent_at=poll.sent_at)
-        for fence in response.lost:
+        for fence in (*response.lost, *self.leases.list_unrenewed(poll.request.held, response.renewed)):
             if fence in self.leases.by_fence:
                 effects += self.leases.revoke(self.leases.by_fence[fence], StopReason.LOST)
         effects += self.cancel(response.cancelled)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from contextlib import closing
+from contextlib import chdir, closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +16,7 @@ from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import lock_directory, open_identity
 from swarm.worker.caches import delete_caches
+from swarm.worker.checkpoints import measure_files
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.records import JournalRecord, State
 
@@ -42,6 +43,23 @@ def test_only_keys_and_vouchers_remain(data: Path) -> None:
     files = {path.name for path in data.iterdir() if path.is_file()}
     delete_caches(data)
     assert {path.name for path in data.iterdir()} == files >= {"eth.key", "peer.key", "vouchers.json"}
+
+
+def test_checkpoints_are_deleted_whatever_a_call_has_left(data: Path) -> None:
+    files = data / "checkpoints/one/files"
+    files.mkdir(parents=True)
+    (files / "link").symlink_to(data)
+    with chdir(files):
+        for _ in range(1200):  # beyond the limits on both recursion and paths
+            os.mkdir("deep")
+            os.chdir("deep")
+    with pytest.raises(OSError, match="too long"):
+        measure_files(files)
+    files.chmod(0)
+
+    delete_caches(data)
+    assert not (data / "checkpoints").exists()
+    assert (data / "eth.key").exists()
 
 
 def test_undelivered_result_remains(data: Path) -> None:

@@ -5,8 +5,10 @@ from __future__ import annotations
 import math
 import statistics
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 from typing import Final
+
+from msgspec.structs import replace
 
 from rendezvous.api.http.request import Call
 from rendezvous.api.operator.workers import id_of
@@ -22,6 +24,7 @@ from rendezvous.apps.functions.ledger.calls import (
 from rendezvous.errors import job_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.reader import LedgerReader
+from swarm.content.calls import read_away_s
 from swarm.content.task_names import name_task, read_error
 from swarm.model import Refusal, Status
 from swarm.system.text.counts import number_of
@@ -40,14 +43,32 @@ async def call_summary(server: ApiServer, call: Call) -> CallSummary | Refusal:
     """
     job_id, owner, now = call.path("id"), call.identity.owner_filter, server.wall()
     names = list_worker_names(server)
+    live = {worker.ref for worker in server.fleet.live()}
 
     def read(reader: LedgerReader) -> CallSummary | Refusal:
         job = reader.job(job_id, owner)
         if job is None:
             return job_not_found(job_id)
-        return summarize_calls(reader, job, CallReader(reader).job_attempts(job, now=now), names)
+        attempts = CallReader(reader).job_attempts(job, now=now)
+        summary = summarize_calls(reader, job, attempts, names)
+        absences = _find_absences(reader, attempts.recent, live, now=now)
+        return replace(summary, workers=tuple(replace(one, away_until=absences.get(one.id)) for one in summary.workers))
 
     return await server.ledger.read(read)
+
+
+def _find_absences(
+    reader: LedgerReader, attempts: Iterable[CallAttempt], live: Container[WorkerRef], *, now: float
+) -> dict[str, float]:
+    """Return the time until which a call with a checkpoint waits for each offline worker, by the worker's ID."""
+    absences: dict[str, float] = {}
+    for attempt in attempts:
+        if attempt.outcome is not Outcome.RUNNING or attempt.worker is None or attempt.worker in live:
+            continue
+        view = None if id_of(attempt.worker) in absences else reader.task(attempt.task, now=now)
+        if view is not None and view.lease_s is not None and read_away_s(view.spec):
+            absences[id_of(attempt.worker)] = now + view.lease_s
+    return absences
 
 
 def list_worker_names(server: ApiServer) -> dict[WorkerRef, str]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from swarm.apps.functions.definitions import DEFAULT_AWAY_S
 from swarm.apps.functions.paths import sign_arguments
 from swarm.apps.functions.pool.calls import MAX_INLINE_INITARGS_BYTES, Draft, PendingCall
 from swarm.apps.functions.pool.routes import Route
@@ -97,6 +98,7 @@ class TaskBuilder:
             summary=draft.summary,
             avoids=draft.avoids,
             resources=draft.definition.resources,
+            away_s=(draft.definition.away_s or DEFAULT_AWAY_S) if draft.definition.checkpoint else None,
             local=route.local,
             signature=signature,
             group=_describe_group(draft),

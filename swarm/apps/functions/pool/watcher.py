@@ -121,6 +121,8 @@ class Watcher:
             why = whys[task]
             if why["status"] in TERMINAL:
                 undelivered[task] = 0 if is_reading else self._undelivered.get(task, 0) + 1
+            elif why.get("away_until"):
+                warnings[task] = f"A call of {call.route.name}() is waiting: {why['message']}"
             elif (
                 self._reports_waits
                 and why["status"] == Status.PENDING

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
+import attrs
 import trio
 from msgspec.structs import replace
 
@@ -20,9 +21,10 @@ from swarm.apps.functions.worker.wage import leave_underpaid_jobs
 from swarm.content.calls import CODE_KIND, is_call
 from swarm.protocol.poll import MAX_IDLE_JOBS, PollRequest, PollResponse
 from swarm.worker.application import ProcessUsage, Services, Startup, WorkerApplication
+from swarm.worker.checkpoints import Checkpoints
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.p2p import report_addresses
-from swarm.worker.results import Deferred, Failure, Result
+from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.status import JobStatus, ProcessStatus
 
 if TYPE_CHECKING:
@@ -49,6 +51,7 @@ class Functions(WorkerApplication):
     """The application that runs ``@swarm.task`` functions and sent code."""
 
     _services: Services
+    _checkpoints: Checkpoints
 
     def __init__(self) -> None:
         #: None if the worker offers no function.
@@ -65,6 +68,7 @@ class Functions(WorkerApplication):
     def start(self, services: Services) -> None:
         self._services = services
         settings, start_soon = services.settings, services.nursery.start_soon
+        self._start_checkpoints(services)
         if settings.runs_sent_code:
             self._start_code_executor(services)
         if settings.min_wage_wei and self._children is not None:
@@ -72,6 +76,20 @@ class Functions(WorkerApplication):
         if settings.agent is not None and not settings.p2p:
             opened = partial(report_addresses, services.machine, services.wake)
             start_soon(run_introduced_peer, services.p2p, settings.agent, services.identity, services.storage, opened)
+
+    def _start_checkpoints(self, services: Services) -> None:
+        """Recover the checkpoints. A worker that no longer runs functions must still give up their calls."""
+        self._checkpoints = Checkpoints(
+            services.identity.directory,
+            services.control,
+            services.input_cache,
+            apply=services.apply,
+            clock=services.clock,
+            is_durable=services.settings.journal,
+        )
+        if self._children is not None:
+            self._children.checkpoints = self._checkpoints
+        services.nursery.start_soon(self._checkpoints.run)
 
     def _start_code_executor(self, services: Services) -> None:
         from swarm.apps.functions.worker.fetching import Fetcher
@@ -107,11 +125,18 @@ class Functions(WorkerApplication):
                     nursery.start_soon(children.end_job, presence.job, "its requester may no longer send code")
 
     async def review(self, result: Result) -> Result:
-        """Release a call that failed after a stop signal, which may have reached its process too."""
+        """Release a call that failed after a stop signal, which may have reached its process too.
+
+        The run time of a resumed call includes its earlier runs.
+        """
         task = result.grant.task
         is_terminated = self._services.machine.is_terminated
         if is_terminated and isinstance(result, Failure) and is_call(task.kind, has_urls=bool(task.urls)):
             return Deferred(grant=result.grant, detail=f"the worker is stopping: {result.detail}", retry_after_s=0.0)
+        if isinstance(result, Executed | Failure) and (
+            earlier_s := self._checkpoints.get_earlier_s(result.grant.fence)
+        ):
+            return attrs.evolve(result, ran_s=result.ran_s + earlier_s)
         return result
 
     async def free_machine(self, reason: str, *, is_immediate: bool) -> None:

@@ -35,6 +35,7 @@ from swarm.apps.functions.worker.environments import Environment
 from swarm.apps.functions.worker.pythons import list_runtime
 from swarm.apps.functions.worker.relay import RelayCapture
 from swarm.apps.functions.worker.sandbox import (
+    CHECKPOINT,
     ENVIRONMENT,
     FILES,
     NETWORK,
@@ -46,7 +47,7 @@ from swarm.apps.functions.worker.sandbox import (
     list_loader_variables,
     list_python_variables,
 )
-from swarm.content.calls import SentCode
+from swarm.content.calls import CHECKPOINT_VARIABLE, SentCode
 from swarm.content.environment import SYSTEM_PATH, TELEMETRY_VARIABLES
 from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
@@ -212,6 +213,10 @@ class SandboxedProcess(GuestProcess):
         self._root: int | None = None
         #: The process with which the sandbox has started.
         self._python: psutil.Process | None = None
+        self._checkpoint: Final = variables.get(CHECKPOINT_VARIABLE)
+        if self._checkpoint is not None:
+            (directory / CHECKPOINT.name).mkdir()
+            variables = {**variables, CHECKPOINT_VARIABLE: str(CHECKPOINT)}
         super().__init__(directory, environment, variables, capture)
 
     def _lay_out(self, environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
@@ -220,7 +225,13 @@ class SandboxedProcess(GuestProcess):
         mounts = [(self._own_directory, FILES), (environment.path, ENVIRONMENT)]
         installed = [] if environment.installed is None else environment.installed.list_mounts()
         command = self._sandbox.build_command(
-            environment.python, runtime, mounts, self._layers, installed=installed, pid_seed=self._pid_seed
+            environment.python,
+            runtime,
+            mounts,
+            self._layers,
+            installed=installed,
+            pid_seed=self._pid_seed,
+            checkpoint=self._checkpoint,
         )
         python = ENVIRONMENT / "bin" / "python"
         if environment.installed is None:

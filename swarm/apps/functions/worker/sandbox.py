@@ -30,7 +30,9 @@ GPU: Final = "gpu"
 FILES: Final = PurePosixPath("/swarm")
 ENVIRONMENT: Final = PurePosixPath("/environment")
 RUNTIME: Final = PurePosixPath("/runtime")
-#: The only writable directories. They are in memory, because that is the one limit that needs no privileges.
+#: The checkpoint of the sandbox's only call, if that has one.
+CHECKPOINT: Final = FILES / "checkpoint"
+#: The other writable directories. They are in memory, because that is the one limit that needs no privileges.
 SCRATCH: Final = (PurePosixPath("/tmp"), PurePosixPath("/dev/shm"))  # noqa: S108 -- each sandbox has its own
 #: Below the scratch directory. A child can then tell its temporary files from those that were meant to stay.
 OWN_DIRECTORIES: Final = {"HOME": "swarm-home", "TMPDIR": TEMPORARY_NAME}
@@ -156,6 +158,7 @@ class Sandbox:
         *,
         installed: Sequence[tuple[Path, PurePosixPath]] = (),
         pid_seed: int = 0,
+        checkpoint: str | None = None,
     ) -> list[str]:
         """Return the arguments that precede a command.
 
@@ -166,6 +169,7 @@ class Sandbox:
             layers: By default, the root directory is read-only.
             installed: The caller's directories, which may have links. They hide the worker's own.
             pid_seed: Sandboxes with different seeds get different process IDs.
+            checkpoint: The directory to mount at ``CHECKPOINT``.
         """
         command = [*_LAUNCHER, str(pid_seed), *self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
         for name in OWN_DIRECTORIES.values():
@@ -178,6 +182,8 @@ class Sandbox:
             command += ["--ro-bind", str(source), str(RUNTIME / source.name)]
         for source, target in mounts:
             command += ["--ro-bind", str(source), str(target)]
+        if checkpoint is not None:
+            command += ["--bind", checkpoint, str(CHECKPOINT)]
         command += self._grant_devices()
         for source, target in installed:  # bubblewrap would follow their links to any later mount point
             command += ["--ro-bind", str(source), str(target)]

@@ -96,3 +96,11 @@ def test_export_names_a_call_whose_lease_can_be_resumed(world, settle):
 
 def list_omissions(world):
     return {omission for task in read_jobs(world.reader, now=world.now) for omission in task.state.job.omitted}
+
+
+def test_cancelled_call_does_not_wait_for_a_worker_that_is_away(world):
+    world.submit(new_task(kind=KIND, urls=(), host="", reward_wei=REWARD, spec={"away_s": 86_400}))
+    (lease,) = world.claim(ALICE)
+    assert renew(world, lease)
+    world.cancel(lease.task)
+    assert world.value("SELECT lease_until FROM tasks") == world.now + 60  # the refund waits until then

@@ -1,11 +1,12 @@
 """The leases of calls whose workers cannot reach the root."""
 
 import pytest
+from msgspec.structs import replace
 
 from harness.ledger import ALICE, BOB, CID, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, Rearm
-from rendezvous.ledger.policy.leases import MAX_CALL_LEASE_S
+from rendezvous.ledger.policy.leases import MAX_CALL_LEASE_S, MAX_CHECKPOINT_HOLD_S
 from rendezvous.ledger.policy.retry import FORGIVEN_LOSSES, longest_call_hold_s
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.manifest import ContentRef
@@ -202,3 +203,62 @@ def test_other_tasks_are_not_resumed(world, fields):
     lose_lease(world, lease)
     assert renew(world, lease) is None
     assert world.complete(ALICE, lease).code is RefusalCode.LEASE_EXPIRED
+
+
+AWAY_S = DAY_S / 2
+CHECKPOINT = {"spec": {"away_s": AWAY_S}, "max_run_s": 600.0}
+
+
+def test_call_with_a_checkpoint_waits_for_its_worker_after_a_renewal(world):
+    lease = start_call(world, **CHECKPOINT)
+    assert world.task(lease.task).lease_s == 60
+    assert renew(world, lease) == 60
+    world.apply(Rearm())
+    world.advance(AWAY_S + 59)
+    assert not world.claim(BOB, facts=FACTS)
+    world.advance(1)
+    assert world.claim(BOB, facts=FACTS)
+    assert complete(world, ALICE, lease).code is RefusalCode.INVALID_ASSIGNEE
+
+
+def test_absences_use_neither_attempts_nor_the_timeout(world):
+    lease = start_call(world, max_attempts=1, expires_in_s=DAY_S, **CHECKPOINT)
+    for boot in range(20):
+        assert world.poll(ALICE, facts=FACTS, boot=f"boot-{boot}", held=(lease,), renew=(lease,)).renewed
+        world.advance(AWAY_S)
+    assert complete(world, ALICE, lease) is Status.COMPLETED
+    assert set(world.transitions(lease.task)) == {"submitted", "granted", "renewed", "completed"}
+
+
+def test_call_with_a_checkpoint_cannot_be_held_for_ever(world):
+    lease = start_call(world, **CHECKPOINT)
+    for _ in range(int(MAX_CHECKPOINT_HOLD_S / AWAY_S)):
+        assert renew(world, lease)
+        world.advance(AWAY_S)
+    assert renew(world, lease) is None
+
+
+def test_worker_that_restarts_without_its_checkpoint_loses_the_call(world):
+    lease = start_call(world, **CHECKPOINT)
+    renew(world, lease)
+    world.poll(ALICE, facts=FACTS, boot="another-boot", partial=False)
+    assert world.task(lease.task).status == "pending"
+
+
+def test_retry_moves_the_call_of_a_worker_that_is_away(world):
+    lease = start_call(world, **CHECKPOINT)
+    world.apply(Rearm())
+    renew(world, lease)
+    world.advance(600)
+    assert world.replay(lease.task) == [Status.PENDING]
+    assert world.claim(BOB, facts=FACTS)
+    assert renew(world, lease) is None
+
+
+@pytest.mark.parametrize("fields", [{"spec": {"away_s": "long"}}, {"kind": "plugin", "max_run_s": 600.0}])
+def test_only_a_valid_call_waits_for_its_worker(world, fields):
+    world.submit_one(**{**CALL, **CHECKPOINT, **fields})
+    facts = replace(FACTS, kinds=FACTS.kinds | {"plugin"})
+    (lease,) = world.claim(ALICE, facts=facts)
+    renew(world, lease)
+    assert world.task(lease.task).lease_s == 60

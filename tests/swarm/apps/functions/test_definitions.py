@@ -48,6 +48,18 @@ def test_invalid_options_are_named(options):
         swarm.task(**options)
 
 
+@pytest.mark.parametrize(("checkpoint", "away"), [(False, "1h"), (True, "soon"), (True, 0), (True, "8d"), (True, True)])
+def test_invalid_away_is_rejected(checkpoint, away):
+    with pytest.raises(ConfigurationError, match="away"):
+        swarm.task(checkpoint=checkpoint, away=away)
+
+
+def test_checkpoint_raises_the_default_timeout():
+    long = get_definition(swarm.task(checkpoint=True, away="12h")(lambda: None))
+    assert (long.timeout_s, long.away_s) == (7 * 86_400, 12 * 3600)
+    assert get_definition(swarm.task(lambda: None)).timeout_s == 300
+
+
 def test_only_functions_that_return_a_value_are_accepted():
     def numbers():
         yield 1
