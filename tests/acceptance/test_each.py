@@ -137,6 +137,14 @@ def test_only_the_commands_that_succeed_are_paid(caller, scene, hardhat, tmp_pat
         until(lambda: paid.ether(worker.address) == REWARD, "one reward")
 
 
+def test_a_command_has_its_checkpoint(user):
+    command = 'echo {} > "$SWARM_CHECKPOINT/state" && cat "$SWARM_CHECKPOINT/state"'
+
+    done = each(user, command, "1", "--checkpoint", "--away", "2h")
+
+    assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
+
+
 def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller, lab):
     write_files(caller.directory, {"bin/rare": "#!/bin/sh\necho", "project/run.sh": "rare | cat"})
     (caller.directory / "bin/rare").chmod(0o755)
