@@ -29,6 +29,8 @@ CHANNEL_BASE_GAS: Final = 24_000
 #: The tasks that a channel's first funding lasts for, and the factor by which each early top-up multiplies them.
 OPEN_TASKS: Final = 192
 TOP_UP_GROWTH: Final = 4
+#: A crawl's collateral grows more slowly, because its size is not known.
+CRAWL_TOP_UP_GROWTH: Final = 2
 #: The tasks between later top-ups, for a worker that completes one task a second.
 TOP_UP_TASKS: Final = 4_500
 #: The extra gas for the first payment to an empty account, such as a new worker's.
@@ -83,7 +85,7 @@ def estimate_usage(
 ) -> Usage:
     """Estimate what the payments of a job use. A crawl funds its pages as it finds them, and a list all at once."""
     if settle == Settle.CHANNEL:
-        usage = _estimate_channels(tasks, workers)
+        usage = _estimate_channels(tasks, workers, growth=CRAWL_TOP_UP_GROWTH if is_crawl else TOP_UP_GROWTH)
         channels = min(tasks, workers)
         storage_gas = channels * (OPEN_GAS + ACCOUNT_SLOTS * NEW_ACCOUNT_GAS)
         gas = usage.gas + channels * NEW_ACCOUNT_GAS
@@ -113,7 +115,7 @@ def path_a_gas(tasks: int) -> int:
 
 def path_b_gas(tasks: int, *, workers: int) -> int:
     """Estimate the gas to open, top up and pay out the channels of workers that share this many tasks."""
-    return _estimate_channels(tasks, workers).gas
+    return _estimate_channels(tasks, workers, growth=TOP_UP_GROWTH).gas
 
 
 def _estimate_escrow(tasks: int, *, create_batch: int, complete_batch: int) -> Usage:
@@ -126,11 +128,11 @@ def _estimate_escrow(tasks: int, *, create_batch: int, complete_batch: int) -> U
     )
 
 
-def _estimate_channels(tasks: int, workers: int) -> Usage:
+def _estimate_channels(tasks: int, workers: int, *, growth: int) -> Usage:
     channels = min(tasks, workers)
     if not channels:
         return Usage()
-    top_ups = _estimate_top_ups(tasks // channels)
+    top_ups = _estimate_top_ups(tasks // channels, growth=growth)
     transactions = (1 + top_ups) * min(channels, 2) + 1  # workers need their fundings at different times
     return Usage(
         gas=channels * (OPEN_GAS + top_ups * TOP_UP_GAS + PAYOUT_GAS) + transactions * CHANNEL_BASE_GAS,
@@ -139,11 +141,11 @@ def _estimate_channels(tasks: int, workers: int) -> Usage:
     )
 
 
-def _estimate_top_ups(tasks: int) -> int:
+def _estimate_top_ups(tasks: int, *, growth: int) -> int:
     """Estimate the top-ups of a channel whose worker completes this many tasks."""
     top_ups = 0
     covered = OPEN_TASKS
     while covered < min(tasks, TOP_UP_TASKS):
         top_ups += 1
-        covered *= TOP_UP_GROWTH
+        covered *= growth
     return top_ups + max(0, -(-(tasks - covered) // TOP_UP_TASKS))
