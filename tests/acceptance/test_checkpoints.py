@@ -15,7 +15,7 @@ from harness.checkpoint_functions import LINE, fill, hang, hurry, outlast, overr
 from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD
 from harness.preloaded import run
-from harness.scene import PROJECT, RootApi, until
+from harness.scene import PROJECT, RootApi, command, until
 from swarm.client import Client
 from swarm.model import Settle
 from swarm.worker.checkpoints import CHECKPOINTS_DIRECTORY, MAX_EARLY_DEATHS, RECORD_FILE
@@ -293,3 +293,21 @@ def test_sent_code_resumes_and_no_other_call_sees_its_checkpoint(scene, tmp_path
 def test_local_calls_get_empty_checkpoints():
     with swarm.Pool(max_workers=1) as pool:
         assert list(pool.map(outlast, [1, 1], timeout=TEST_TIMEOUT_S)) == [1, 1]
+
+
+@pytest.mark.sandbox
+def test_command_resumes_from_its_checkpoint(scene, tmp_path, monkeypatch):
+    root = scene.root("--p2p", "off")
+    assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
+    alice = scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
+    (tmp_path / "project").mkdir()
+    monkeypatch.chdir(tmp_path / "project")
+    script = f"cd $SWARM_CHECKPOINT; cat starts || {{ echo {LINE.strip()} > starts; sleep 1000; }}; echo {{}}"
+    each = scene.start("each", [*command("swarm"), "each", "--checkpoint", "--away", "12h", script, "tea"])
+    until(lambda: list(alice.data.glob("checkpoints/*/files/starts")), "the command", guard=[each])
+    until(lambda: next(alice.data.glob("checkpoints/*/files/starts")).read_text(), "its first line")
+    alice.kill()
+    alice.start()
+    assert each.wait(TEST_TIMEOUT_S) == 0, each.tail()
+    assert each.out.read_text() == f"{LINE}tea\n"
+    wait_for_deletion(alice)
