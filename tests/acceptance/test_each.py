@@ -93,6 +93,20 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
         assert cause in done.stderr
 
 
+def test_local_command_cannot_change_what_it_reads_and_notices_changes(caller):
+    project = caller.directory / "project"
+    write_files(caller.directory, {"project/data/a": "a", "project/b": "b", "elsewhere/c": "1"})
+    arguments = [f"cat data/a b {caller.directory}/elsewhere/c; rm -f data/a; (echo >> b) 2>&-; : {{}}", "x"]
+    arguments += ["--read", "data", "--read", "b"]
+
+    first = each(caller, *arguments)
+    write_files(caller.directory, {"elsewhere/c": "22"})
+    second = each(caller, *arguments)
+
+    assert (first.stdout, second.stdout) == ("ab1", "ab22"), first.stderr
+    assert [(project / name).read_text() for name in ("data/a", "b")] == ["a", "b"]
+
+
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     add_package(caller.directory / "tools", "shout", {"bin/shout": "#!/bin/sh\ntr a-z A-Z"})
     script = "#!/bin/sh\ntest -e $1.ready || exit 5\nshout"

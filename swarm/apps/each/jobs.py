@@ -9,7 +9,7 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator
 from concurrent.futures import BrokenExecutor, CancelledError
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -17,8 +17,9 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import msgspec
 
+from swarm.apps.each.journal import get_cache_directory
 from swarm.apps.each.planning import Plan
-from swarm.apps.each.running import Command, CommandFailed, MissingProgram, Source
+from swarm.apps.each.running import Command, CommandFailed, MissingProgram, Source, copy_content
 from swarm.apps.functions.code.packing import collect_project
 from swarm.apps.functions.definitions import Definition
 from swarm.apps.functions.pool.bundles import read_environment
@@ -40,7 +41,7 @@ from swarm.content.calls import CODE_KIND, Call, SentCode
 from swarm.content.environment import UNKNOWN_PROGRAM, Kind
 from swarm.content.machines import describe_machine
 from swarm.content.serialization.codec import Codec, Encoded
-from swarm.errors import ConfigurationError, GapError, SwarmError, TaskError
+from swarm.errors import ConfigurationError, GapError, MalformedInput, SwarmError, TaskError
 from swarm.model import JobId, Reason, TaskId
 from swarm.system.text import shell
 
@@ -57,6 +58,7 @@ _WINDOW: Final = 2_000
 #: A smaller file travels within its task, which saves a request.
 _MAX_INLINE_BYTES: Final = 2_000
 _MAX_TITLE_BYTES: Final = 40
+_WRITABLE: Final = 0o222
 #: Only arguments within a task can be read again. This leaves room for the above, and for the list of uploads.
 MAX_DETACHED_BYTES: Final = 10_000
 
@@ -95,6 +97,8 @@ class Job:
         self, plan: Plan, definition: Definition, swarm: SharedSwarm, dispatcher: Dispatcher, *, is_paid: bool
     ) -> None:
         self._plan: Final = plan
+        self._resources: Final = ExitStack()
+        self._copies: Final[dict[str, Path]] = {}
         self._definition: Final = definition
         self._swarm: Final = swarm
         self._dispatcher: Final = dispatcher
@@ -125,6 +129,7 @@ class Job:
                     yield running.pop(number), outcome
         finally:
             feed.abandon()
+            self._resources.close()
 
     def detach(self, commands: Iterable[Command]) -> None:
         """Submit commands without futures, which would stay in memory, and leave the job running."""
@@ -134,18 +139,30 @@ class Job:
 
     def _encode(self, command: Command) -> Encoded:
         uploads: list[InputFile] = []
-        if not self._plan.is_local:
-            sources = tuple(self._add_content(source, uploads) for source in command.sources)
-            command = msgspec.structs.replace(command, sources=sources)
+        sources = tuple(self._add_content(source, uploads) for source in command.sources)
+        command = msgspec.structs.replace(command, sources=sources)
         title = command.argument[-_MAX_TITLE_BYTES:].decode(errors="replace")
         return self._draft.route.encode_arguments([title, msgspec.msgpack.encode(command), uploads], {})
 
     def _add_content(self, source: Source, uploads: list[InputFile]) -> Source:
         path = os.fsdecode(source.path)
+        if self._plan.is_local:
+            local_path = self._protect(path) if source.is_shared else Path(os.getcwd(), path)
+            return msgspec.structs.replace(source, local_path=bytes(local_path))
         if path not in self._common and os.path.isfile(path) and os.path.getsize(path) <= _MAX_INLINE_BYTES:
             return msgspec.structs.replace(source, content=Path(path).read_bytes())
         uploads.append(self._common.get(path) or self._upload(path))
         return msgspec.structs.replace(source, content=len(uploads) - 1)
+
+    def _protect(self, path: str) -> Path:
+        """Return a read-only copy of a path of ``--read``, so that no command can change the original."""
+        if path not in self._copies:
+            directory = self._resources.enter_context(tempfile.TemporaryDirectory(dir=get_cache_directory()))
+            copy = self._copies[path] = Path(directory, os.path.basename(path))
+            copy_content(Path(path), copy)
+            for one in (copy, *copy.rglob("*")):
+                one.chmod(one.stat().st_mode & ~_WRITABLE)
+        return self._copies[path]
 
     def _upload(self, path: str) -> InputFile:
         return InputFile.for_path(self._client.upload_input(self.id, Path(path)), Path(path))
@@ -207,7 +224,11 @@ def list_commands(client: Client, job: JobId) -> Iterator[tuple[TaskId, Command]
             raise ConfigurationError("the commands of this job are too long to be read again")
         data = base64.b64decode(call.arguments) if call.is_base64 else call.arguments.encode()
         (_, encoded, _), _ = Codec().decode_arguments(data, lambda file: Path(file.name))
-        yield view.id, msgspec.msgpack.decode(encoded, type=Command)
+        try:
+            command = msgspec.msgpack.decode(encoded, type=Command)
+        except msgspec.DecodeError as exc:
+            raise MalformedInput(f"task {view.id} has an invalid command: {exc}") from exc
+        yield view.id, command
 
 
 def read_result(client: Client, command: Command, result: Result) -> CallFuture[Any]:

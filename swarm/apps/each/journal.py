@@ -58,12 +58,17 @@ class Writer(NamedTuple):
     is_intact: bool
 
 
+def get_cache_directory() -> Path:
+    """Return the directory of the journals. Opening one deletes any entry that has expired."""
+    return get_xdg_home("cache") / "task-swarm" / "each"
+
+
 class Journal:
     """The journal of a directory. Its paths are relative to that."""
 
     def __init__(self, directory: Path) -> None:
         self.directory: Final = directory
-        parent = get_xdg_home("cache") / "task-swarm" / "each"
+        parent = get_cache_directory()
         self._home: Final = parent / name_entry(os.path.realpath(directory))
         self._home.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.utime(self._home)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from swarm.apps.each.running import SHELL, Command, Source
+from swarm.apps.each.running import SHELL, Command, Source, check_hidden
 from swarm.apps.each.templates import VARIABLES, Template, expand
 from swarm.apps.functions.code.conda import find_program_environment
 from swarm.apps.functions.code.installed import Installed
@@ -81,7 +81,7 @@ class Plan:
         used = [*self.common, *filter(None, self.programs.values())]
         used += sorted(f"{environment.prefix}/conda-meta" for environment in self.installed.environments)
         values = {name: os.environ.get(name) for name in (*_VARIABLE.findall(scripts), *variables)}
-        self._version: Final = _digest([values, self._roots, accepts_gaps, *_list_stamps(used)])
+        self._version: Final = _digest([values, self._roots, accepts_gaps, is_compared, *_list_stamps(used)])
 
     def build_command(self, argument: str, number: int, is_known: Callable[[str], bool]) -> Command:
         """Return an input's command. Its sources have no content yet.
@@ -103,12 +103,13 @@ class Plan:
         values = self.template.list_values(argument, number)
         paths = _select_outermost([*self.common, *own])
         words = [expand(word, values) for word in (*self.template.arguments, *self.template.targets)]
+        named = [path for word in words if _is_users_file(path := word.rpartition("=")[2])]
         variables = {VARIABLES[name]: value for name, value in values.items()} | self.variables
         return Command(
             number=number,
             argument=os.fsencode(argument),
             slot=_digest([self.template.text, argument, values, is_known(argument) and number]),
-            version=_digest([self._version, *_list_stamps(own)]),
+            version=_digest([self._version, *_list_stamps([*own, *named])]),
             script=os.fsencode(self.template.build_script(values, is_path=is_path)),
             variables={os.fsencode(name): os.fsencode(value) for name, value in variables.items()},
             roots=tuple(map(os.fsencode, self._roots)),
@@ -116,7 +117,6 @@ class Plan:
             sources=tuple(map(self._describe_source, paths)),
             programs=tuple(self.programs),
             search_path=self._search_path,
-            origin=os.getcwdb() if self.is_local else b"",
             accepts_gaps=self.accepts_gaps,
             is_compared=self._is_compared,
         )
@@ -166,6 +166,8 @@ class Plan:
         for root in self._roots:
             if find_root(root, [".."]) or (os.path.lexists(root) and not os.path.isdir(root)):
                 raise ConfigurationError(f"--files takes a directory within the working directory, not {quote(root)}")
+            if problem := check_hidden(root):
+                raise ConfigurationError(f"--files cannot be {quote(root)}: {problem}")
         for path in self._read:
             if not os.path.exists(path):
                 raise ConfigurationError(f"--read {quote(path)}: no such file or directory")
@@ -215,6 +217,11 @@ def _select_outermost(paths: Sequence[str]) -> list[str]:
 
 def _is_own_file(name: str) -> bool:
     return not os.path.isabs(name) and os.path.isfile(name)
+
+
+def _is_users_file(path: str) -> bool:
+    """Return whether a word is the absolute path of a file, which a command on this machine can read in place."""
+    return os.path.isabs(path) and os.path.isfile(path) and not find_root(path, ["/dev", "/proc", "/sys"])
 
 
 def _find_programs(template: Template) -> dict[str, str | None]:

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -37,12 +37,13 @@ class Source(msgspec.Struct, frozen=True):
     """A file or a directory that a command gets. Paths are bytes, because they need not be valid UTF-8."""
 
     path: bytes
-    #: The content itself, the index of an upload, or None for the original on this machine.
+    #: The content itself, the index of an upload, or None if it is at ``local_path``.
     content: bytes | int | None
     mode: int
     modified_ns: int
     #: It is one of the paths of ``--read``, which are linked instead of copied.
     is_shared: bool
+    local_path: bytes = b""
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -50,8 +51,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     number: int
     argument: bytes
-    #: Identifies the command across runs.
-    slot: str
+    #: Identifies the command across runs, and names a file of the journal.
+    slot: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
     #: Changes with the command's files and programs.
     version: str
     script: bytes
@@ -65,8 +66,6 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The programs that it needs, and the directories that come first on ``PATH``.
     programs: tuple[str, ...] = ()
     search_path: tuple[str, ...] = ()
-    #: The user's working directory, if the command runs on the same machine.
-    origin: bytes = b""
     accepts_gaps: bool = False
     #: Spot checks compare its result, which must therefore omit the error output.
     is_compared: bool = False
@@ -118,7 +117,12 @@ def check_output(path: str, roots: Sequence[str]) -> str | None:
         return "it is outside the working directory"
     if root is None:
         return f"it needs --files {shell.quote(path.partition('/')[0] if '/' in path else '.')}"
-    return next(filter(None, map(check_private, path.removeprefix(f"{root}/").split("/"))), None)
+    return check_hidden(path)
+
+
+def check_hidden(path: str) -> str | None:
+    """Return why a normalized path must not be written, if any of its parts is hidden or private."""
+    return next(filter(None, map(check_private, Path(path).parts)), None)
 
 
 def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) -> None:
@@ -131,23 +135,23 @@ def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) ->
         if isinstance(source.content, bytes):
             target.write_bytes(source.content)
         else:
-            original = os.fsdecode(os.path.join(command.origin, source.path))
-            stored = Path(original) if source.content is None else uploads[source.content]
+            stored = Path(os.fsdecode(source.local_path)) if source.content is None else uploads[source.content]
             if source.is_shared:
                 target.symlink_to(stored)
                 continue
-            _copy(stored, target)  # programs such as gzip refuse links
+            copy_content(stored, target)  # programs such as gzip refuse links
         target.chmod(source.mode | stat.S_IWUSR)
         os.utime(target, ns=(source.modified_ns, source.modified_ns))
 
 
-def _copy(source: Path, target: Path) -> None:
+def copy_content(source: Path, target: Path) -> None:
+    """Copy a file or a directory, and follow all links."""
     if not source.is_dir():
         shutil.copy2(source, target)
         return
     target.mkdir(exist_ok=True)
     for child in source.iterdir():
-        _copy(child, target / child.name)
+        copy_content(child, target / child.name)
 
 
 def _list_files(directory: str) -> Iterator[tuple[str, tuple[int, int, int]]]:

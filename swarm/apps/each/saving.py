@@ -53,7 +53,7 @@ def save_outcome(journal: Journal, command: Command, task: str, outcome: object,
             for temporary, target in moves:
                 temporary.replace(target)
         journal.record_success(command, task, output, errors, list(files))
-    except (MalformedInput, FileExistsError, NotADirectoryError) as exc:
+    except (MalformedInput, FileExistsError, NotADirectoryError, PermissionError) as exc:
         raise OutputRefused(f"its outputs cannot be saved: {exc}") from exc
 
 

@@ -34,6 +34,7 @@ _OPERATORS: Final = "();<>|&\n"
 #: A program's name follows these words.
 _KEYWORDS: Final = frozenset({"!", "{", "do", "elif", "else", "exec", "if", "then", "until", "while"})
 _ASSIGNMENT: Final = re.compile(r"\w+=")
+_INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _EXTENSION: Final = re.compile(r"\.[^/.]*\Z")
 
 
@@ -58,7 +59,7 @@ class Template:
         self.arguments: Final[list[str]] = []
         self.targets: Final[list[str]] = []
         self._classify_words()
-        script = self.build_script(dict.fromkeys(VARIABLES, ""), is_path=False)
+        script = self.build_script(dict.fromkeys(VARIABLES, "1"), is_path=False)
         if error := subprocess.run([SHELL, "-nc", script], capture_output=True, check=False).stderr:
             message = os.fsdecode(error).strip().split(": ", 2)[-1]
             raise ConfigurationError(f"sh cannot parse the command: {message}", hint="put bash's syntax in a script")
@@ -83,6 +84,8 @@ class Template:
             if opener is None:
                 script += part
                 continue
+            if opener == "$((" and not _INTEGER.fullmatch(values[part]):  # bash would evaluate any other text
+                raise ConfigurationError(f"$((...)) needs an integer for {part}, not {shell.quote(values[part])}")
             if is_path and values[part].startswith("-") and script.rstrip("'\"")[-1:].isspace():
                 script += "./"
             script += _REFERENCES.get(opener, '"${%s}"') % VARIABLES[part]

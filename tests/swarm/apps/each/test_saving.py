@@ -3,6 +3,7 @@
 import contextlib
 import os
 
+import msgspec
 import pytest
 
 from harness.package_index import write_files
@@ -54,6 +55,14 @@ def test_a_broken_worker_changes_nothing_even_with_overwrite(journal, tmp_path, 
         save(journal, add(journal, 1, root=root), {b"out/good": b"x", path: b"x"}, overwrites=True)
 
     assert (read_files(journal.directory), read_files(tmp_path / "elsewhere")) == before
+
+
+def test_a_stored_command_cannot_name_a_hidden_directory_or_a_file_beside_the_journal(journal):
+    command = add(journal, 1, root=b".git/hooks")
+    with pytest.raises(OutputRefused, match="hidden"):
+        save(journal, command, {b".git/hooks/pre-commit": b"x"})
+    with pytest.raises(msgspec.ValidationError, match="slot"):
+        msgspec.msgpack.decode(msgspec.msgpack.encode(msgspec.structs.replace(command, slot="../x")), type=Command)
 
 
 def test_an_output_cannot_leave_the_named_directory(journal):

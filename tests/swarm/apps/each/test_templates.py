@@ -54,6 +54,11 @@ def test_a_placeholder_works_in_arithmetic(tmp_path):
     assert run("echo $(( ({} + 1) * {#} ))", "2", tmp_path) == "21\n"
 
 
+def test_arithmetic_takes_only_integers(tmp_path):
+    with pytest.raises(ConfigurationError, match="needs an integer"):
+        run("echo $(({} + 1))", "a[$(touch ran)]", tmp_path)
+
+
 def test_only_a_path_at_the_start_of_a_word_is_kept_from_being_an_option(tmp_path):
     text = "printf '%s|' {} \"{.}\" out/{}"
 
