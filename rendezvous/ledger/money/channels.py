@@ -335,7 +335,11 @@ class Channels:
         target_for = partial(collateral_target_wei, owed_wei=channel.owed_wei, held_wei=held_wei, reward_wei=reward_wei)
         if target_for(recent_wei=channel.owed_wei, live=share) is None:  # enough at any pace
             return None
-        available = max(0, (forecast.limit * reward_wei - self._sum_others_wei(channel, row)) // reward_wei)
+        working_wei, stranded_wei = self._sum_others_wei(channel, row)
+        unclaimed = max(0, (forecast.limit * reward_wei - working_wei) // reward_wei)
+        # Otherwise, the tasks that a worker has left behind would each wait for a deposit.
+        least = min(unclaimed, BASE_PREFUNDED_TASKS)
+        available = max(least, unclaimed - stranded_wei // reward_wei)
         return target_for(recent_wei=self._sum_recent_wei(channel), live=min(share, available))
 
     def _sum_recent_wei(self, channel: ChannelRow) -> Wei:
@@ -348,20 +352,17 @@ class Channels:
         ((_, cumulative_wei),) = read_voucher(n=older)
         return channel.owed_wei - int(cumulative_wei)
 
-    def _sum_others_wei(self, channel: ChannelRow, row: TaskRow) -> Wei:
-        """Return the collateral that the other workers of this task's job have yet to earn.
-
-        A worker that has stopped earning counts like a new one. Otherwise the tasks that it has left behind would get
-        no collateral, and the remaining workers would wait for a deposit after every few tasks.
-        """
-        total_wei = 0
+    def _sum_others_wei(self, channel: ChannelRow, row: TaskRow) -> tuple[Wei, Wei]:
+        """Return the unearned collateral of this job's other workers: those that work, and those that have stopped."""
+        working_wei = stranded_wei = 0
         others = self._tx.db.rows(_FUNDED_FOR_JOB, payer=self._payer, payee=channel.payee, job=row.job)
         for target_wei, owed_wei, earned_at, funding_state in others:
             unearned_wei = max(0, int(target_wei) - int(owed_wei))
             if earned_at < self._tx.now - PACE_WINDOW_S and funding_state == IntentState.DONE:
-                unearned_wei = min(unearned_wei, BASE_PREFUNDED_TASKS * int(row.reward_wei))
-            total_wei += unearned_wei
-        return total_wei
+                stranded_wei += unearned_wei
+            else:
+                working_wei += unearned_wei
+        return working_wei, stranded_wei
 
     def _cover_debt(self, channel: ChannelRow) -> None:
         """Request collateral for uncovered earnings, which accrue during a pending funding or after an exit.

@@ -86,6 +86,19 @@ def test_pace_in_one_job_does_not_lock_more_than_the_next_job_can_pay(world: Wor
     assert list_targets(world) == [100, 110]
 
 
+def test_share_of_a_worker_that_has_left_is_not_funded_twice(world: World) -> None:
+    submit(world, 1000, budget_wei=1000 * REWARD)
+    start_earning(world)
+    earn(world, 127)
+    fund(world)
+    assert list_targets(world) == [257, 1000]
+    world.advance(PACE_WINDOW_S + 1)
+    start_earning(world, BOB)
+    earn(world, 200, BOB)
+    bob = channel(world, BOB)
+    assert 200 * REWARD < bob.target_wei - bob.owed_wei <= 256 * REWARD
+
+
 def test_top_up_that_a_reorganisation_undoes_covers_no_voucher(world: World) -> None:
     submit(world, 600)
     start_earning(world)
