@@ -126,7 +126,9 @@ class Checkpoints:
         try:
             record = msgspec.json.decode((directory / RECORD_FILE).read_bytes(), type=Record)
             size_bytes = measure_files(directory)
-        except (OSError, msgspec.DecodeError):  # the call had not started, or its deletion was interrupted
+        except (OSError, msgspec.DecodeError) as exc:
+            if not isinstance(exc, FileNotFoundError):  # the call had not started, or its deletion was interrupted
+                log.warning("checkpoint_unreadable", reason=str(exc))
             delete_checkpoint(directory)
             return
         is_reported = (record.task.id, record.fence) in self._leases.reports
@@ -241,7 +243,10 @@ class Checkpoints:
             took_s = trio.current_time() - started_at
             added_bytes = size_bytes - checkpoint.size_bytes
             checkpoint.size_bytes = size_bytes
-            if not await self._cache.count_other(added_bytes, size_bytes=size_bytes):
+            has_room = await self._cache.count_other(added_bytes, size_bytes=size_bytes)
+            # The inputs have one share. A call that is within its own must not lose its work because of the others.
+            share_bytes = min(self._cache.total_bytes, self._cache.max_bytes) / (len(self._checkpoints) + 1)
+            if not has_room and size_bytes > share_bytes:
                 detail = (
                     f"the call's checkpoint of {format_bytes(size_bytes)} does not fit in this worker's free space "
                     f"or its --max-disk of {format_bytes(self._cache.max_bytes)}"

@@ -21,6 +21,8 @@ CALL_LEASE_FACTOR: Final = 2.0
 MAX_CALL_LEASE_S: Final = 3600.0
 #: The longest hold on a call with a checkpoint. Only its worker knows how much of that time the call has run.
 MAX_CHECKPOINT_HOLD_S: Final = 30 * 86_400.0
+#: Within that, it can be held for its timeout, and for this many times its ``away_s``.
+MAX_ABSENCES: Final = 50
 #: Used until there are enough samples.
 FIRST_LEASE_S: Final = 60.0
 P95_FACTOR: Final = 3.0

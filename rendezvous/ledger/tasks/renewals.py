@@ -13,7 +13,7 @@ from typing import Final
 
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import TaskRow
-from rendezvous.ledger.policy.leases import MAX_CHECKPOINT_HOLD_S, call_lease_s
+from rendezvous.ledger.policy.leases import MAX_ABSENCES, MAX_CHECKPOINT_HOLD_S, call_lease_s
 from rendezvous.ledger.policy.retry import longest_call_hold_s, longest_hold_s
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import is_assignee, is_resumable
@@ -65,7 +65,8 @@ def _compute_lease_end(tx: Transaction, row: TaskRow, *, away_s: float | None = 
 def _compute_hold_s(row: TaskRow) -> float:
     """Return the longest time for which one grant of a task can last."""
     if row.requirements.away_s is not None:
-        return MAX_CHECKPOINT_HOLD_S
+        absent_s = MAX_ABSENCES * row.requirements.away_s
+        return min(MAX_CHECKPOINT_HOLD_S, longest_call_hold_s(row.max_run_s) + absent_s)
     if row.requirements.rules.times_itself:
         return longest_call_hold_s(row.max_run_s)
     return longest_hold_s(row.max_run_s)

@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from harness.ledger import ALICE, BOB, CID, new_task
 from rendezvous.ledger.models.admin_ops import RevokeLeases
 from rendezvous.ledger.models.ops import LeaseRef, Rearm
-from rendezvous.ledger.policy.leases import MAX_CALL_LEASE_S, MAX_CHECKPOINT_HOLD_S
+from rendezvous.ledger.policy.leases import MAX_ABSENCES, MAX_CALL_LEASE_S, MAX_CHECKPOINT_HOLD_S
 from rendezvous.ledger.policy.retry import FORGIVEN_LOSSES, longest_call_hold_s
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.manifest import ContentRef
@@ -232,10 +232,11 @@ def test_absences_use_neither_attempts_nor_the_timeout(world):
 
 def test_call_with_a_checkpoint_cannot_be_held_for_ever(world):
     lease = start_call(world, **CHECKPOINT)
-    for _ in range(int(MAX_CHECKPOINT_HOLD_S / AWAY_S)):
-        assert renew(world, lease)
+    renewals = 0
+    while renew(world, lease):
+        renewals += 1
         world.advance(AWAY_S)
-    assert renew(world, lease) is None
+    assert MAX_ABSENCES <= renewals < MAX_CHECKPOINT_HOLD_S / AWAY_S
 
 
 def test_worker_that_restarts_without_its_checkpoint_loses_the_call(world):
