@@ -35,8 +35,6 @@ _TASKS_PER_PROCESS: Final = 3
 _MAX_ARGUMENT_BYTES: Final = 250_000
 #: After this many checks, a pool that detaches replaces its running groups with single calls.
 _MAX_DETACHING_CHECKS: Final = 3
-#: The result of a group whose calls have their own outcomes.
-_STORED: Final = object()
 
 
 class Waiting(NamedTuple):
@@ -120,7 +118,6 @@ class Feed:
         draft = join_drafts(self._draft, arguments)
         call = self._build(draft, self._calls.reserve_numbers(len(arguments)))
         self._dispatcher.add(call, wait_s=limit_wait(None))
-        self._follow(call, len(arguments))
         return range(call.number, call.number + len(arguments))
 
     def wait(self, number: int, deadline: float | None) -> None:
@@ -241,17 +238,14 @@ class Feed:
         call.replaced = self._replaced.get(first.number, ())
         call.on_stored = self._count_processes
         self._dispatcher.add_held(call)
-        self._follow(call, len(taken))
 
     def _build(self, draft: Draft, number: int) -> PendingCall:
         call = self._calls.build(draft, number)
         call.deliver = partial(self._deliver, draft.size)
-        return call
-
-    def _follow(self, call: PendingCall, size: int) -> None:
+        call.future.add_done_callback(partial(self._finish, number, draft.size or 1))
         with self._changed:
-            self._tasks[call.number] = call
-        call.future.add_done_callback(partial(self._finish, call.number, size))
+            self._tasks[number] = call
+        return call
 
     def _deliver(self, size: int | None, call: PendingCall, result: Result) -> None:
         """Finish a task's future. That of a group gets no value, because its calls' outcomes are stored here."""
@@ -298,19 +292,18 @@ class Feed:
             self._waiting_bytes += sum(len(one.arguments.data) for one in rest)
             self._on_finished(len(outcomes))
             self._store(zip(itertools.count(call.number), outcomes))
-            succeed(call.future, _STORED)
+            del self._tasks[call.number]
+            succeed(call.future, None)
 
     def _finish(self, number: int, size: int, future: Future[Any]) -> None:
-        """Forget a task. Unless its calls have their own outcomes, its future is the outcome of each."""
-        assert isinstance(future, CallFuture)  # noqa: S101 -- see _follow
+        """Make a task's future the outcome of each of its calls, unless they have their own."""
         with self._changed:
-            del self._tasks[number]
-            self._groups.pop(number, None)
-            if future._result is _STORED:
+            if (call := self._tasks.pop(number, None)) is None:
                 return
+            self._groups.pop(number, None)
             if not future.cancelled():
                 self._on_finished(size)
-            self._store_all(range(number, number + size), future)
+            self._store_all(range(number, number + size), call.future)
 
     def _end_waiting(self, _future: Future[None]) -> None:
         with self._changed:
