@@ -16,7 +16,7 @@ PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), *(ROOT / "scripts").rgl
 MAX_GUIDE_WORDS = 2_000
 MAX_REFERENCE_WORDS = 4_000
 #: These grow with the product: each has an entry for every command or name.
-CATALOGUES = {"commands.md", "python.md"}
+CATALOGUES = {"commands.md", "errors.md", "python.md"}
 SOURCE_DIRECTORIES = ("swarm", "rendezvous", "deploy", "scripts", "skills")
 #: A path such as ``docs/operator.md#systemd``, or a quoted heading as in ``"Docker" in docs/operator.md``.
 CITATION = re.compile(r'(?:"(?P<heading>[^"\n]+)" in )?(?<![\w/])(?P<target>docs/[\w/-]+\.(?:md|py)(?:#[\w-]+)?)')

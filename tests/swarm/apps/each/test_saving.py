@@ -59,7 +59,7 @@ def test_a_broken_worker_changes_nothing_even_with_overwrite(journal, tmp_path, 
 
 def test_a_stored_command_cannot_name_a_hidden_directory_or_a_file_beside_the_journal(journal):
     command = add(journal, 1, root=b".git/hooks")
-    with pytest.raises(OutputRefused, match="hidden"):
+    with pytest.raises(OutputRefused, match="cannot save"):
         save(journal, command, {b".git/hooks/pre-commit": b"x"})
     with pytest.raises(msgspec.ValidationError, match="slot"):
         msgspec.msgpack.decode(msgspec.msgpack.encode(msgspec.structs.replace(command, slot="../x")), type=Command)
