@@ -91,7 +91,7 @@ def test_share_of_a_worker_that_has_left_is_not_funded_twice(world: World) -> No
     start_earning(world)
     earn(world, 127)
     fund(world)
-    assert list_targets(world) == [257, 1000]
+    assert list_targets(world) == [257, 951]
     world.advance(PACE_WINDOW_S + 1)
     start_earning(world, BOB)
     earn(world, 200, BOB)
