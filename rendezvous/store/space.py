@@ -48,6 +48,7 @@ RESERVATION_S: Final = 60.0
 MAX_RESERVATIONS: Final = 1_000
 #: A result keeps its job paused for this long after its worker last asked for room.
 AWAITED_S: Final = 300.0
+_STORE_SHORTAGE: Final = "the root's store is nearly full"
 
 
 async def has_room(ledger: Ledger, capacity: Capacity | None, job: JobId | None, size_bytes: int) -> bool:
@@ -89,6 +90,10 @@ class SpaceGuard:
         if await has_room(self._ledger, capacity, job, size_bytes):
             return Refusal(RefusalCode.RATE_LIMITED, "other uploads may need this space; ask again", 1.0)
         why = f"the root's store has no room for a result of {format_bytes(size_bytes)} from worker {worker}"
+        if capacity is not None:
+            wanted_bytes = size_bytes + RESERVE_SHARE * compute_headroom(capacity)
+            if shortage := self._describe_disk_shortage(wanted_bytes):
+                why = f"{shortage}, so it has no room for a result of {format_bytes(size_bytes)}"
         if job is not None:
             self._refused_at[task] = asked_at
             await self._ledger.call(PauseForSpace(job=job, why=why, awaited_bytes=size_bytes))
@@ -121,11 +126,15 @@ class SpaceGuard:
             capacities.append(self._ledger.disk.measure())
         return min(filter(None, capacities), key=lambda capacity: capacity.free_bytes, default=None)
 
-    def _describe_shortage(self, wanted_bytes: float) -> str:
+    def _describe_disk_shortage(self, wanted_bytes: float) -> str | None:
+        """Say what the ledger's disk lacks. Return None if only the store is short of space."""
         disk = self._ledger.disk
-        if disk is not None and (capacity := disk.measure()).free_bytes < compute_headroom(capacity):
-            return disk.describe_shortage(wanted_bytes)
-        return "the root's store is nearly full"
+        if disk is None:
+            return None
+        capacity = disk.measure()
+        if capacity.free_bytes >= max(wanted_bytes, compute_headroom(capacity)):
+            return None
+        return disk.describe_shortage(wanted_bytes)
 
     async def _check(self, capacity: Capacity) -> None:
         headroom_bytes = compute_headroom(capacity)
@@ -139,8 +148,8 @@ class SpaceGuard:
             share = 1.0 if size_bytes == largest_bytes else RESERVE_SHARE
             min_free_bytes = min(size_bytes, share * headroom_bytes)
             if job not in pauses and capacity.free_bytes < min_free_bytes:
-                shortage = self._describe_shortage(RESUME_FACTOR * min_free_bytes)
-                why = f"{shortage}, and this job takes {format_bytes(size_bytes)}"
+                shortage = self._describe_disk_shortage(RESUME_FACTOR * min_free_bytes)
+                why = f"{shortage or _STORE_SHORTAGE}, and this job takes {format_bytes(size_bytes)}"
                 await self._ledger.call(PauseForSpace(job=job, why=why))
             elif job in pauses and capacity.free_bytes >= RESUME_FACTOR * min_free_bytes:
                 await self._resume_if_fits(capacity, job, pauses[job])

@@ -208,7 +208,7 @@ class LocalClient(Client):
         """Return a job's status, and resume the job if this client has workers.
 
         Raises:
-            SwarmError: The root or a worker has exited, or the disk is full.
+            SwarmError: The root or a worker has exited, or the disk is full and the client is not a pool's.
         """
         self.check_running()
         view = super().job(job)
@@ -296,7 +296,8 @@ class LocalClient(Client):
     def _resume(self, view: JobView) -> None:
         """Claim an unfinished job when it is first seen, and end its pause."""
         job = view.id
-        if view.stalls and self.join_link is not None:
+        # A command can be repeated once there is room. A pool would lose its calls, so it waits instead.
+        if view.stalls and self.join_link is not None and not self._is_for_pools:
             _check_space(self._directory, LOW_DISK_BYTES)
         awaits_repair = any(warning.is_paused for warning in view.warnings)
         if not (view.done or awaits_repair or job in self._is_owner):

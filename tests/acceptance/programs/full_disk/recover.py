@@ -20,6 +20,8 @@ from swarm.client import Client
 from swarm.client.local import LocalSettings, open_local
 from swarm.errors import SwarmError
 
+BATCH_SIZE = 100
+
 directory, megabytes, kind, *ways = sys.argv[1:]
 size_bytes = int(megabytes) * 1024**2
 disk = Path(directory, "root-data")
@@ -39,20 +41,26 @@ def connect():
     if kind == "permanent":
         return Client(root.url, root.operator_key)
     settings = LocalSettings(workers=1, tasks=("fillers",), python_path=(here,), crawl=False)
-    return open_local(settings, {**os.environ, **environment})
+    client = open_local(settings, {**os.environ, **environment})
+    client._reserve_for_pools()  # as a pool does with its own client
+    return client
+
+
+def find_pause(client, job):
+    """Return the reason for a job's pause. A worker on the same disk may report a stall before that."""
+    return next((stall.message for stall in client.job(job).stalls if "the job is paused" in stall.hint), None)
 
 
 def fill_with_arguments(client, pool):
     """Return the error of a submission, or the reason for the job's pause if the root pauses it first."""
 
     def find_notice():
-        if futures[-1].done() and futures[-1].exception():
-            return str(futures[-1].exception())
-        return next((stall.message for stall in client.job(pool.job).stalls if "disk" in stall.message), None)
+        errors = [future.exception() for future in futures[-BATCH_SIZE:] if future.done()]
+        return next((str(error) for error in errors if error), None) or find_pause(client, pool.job)
 
     futures = []
     while not (futures and (notice := find_notice())):
-        futures += [pool.submit(fillers.measure, os.urandom(5000).hex()) for _ in range(100)]
+        futures += [pool.submit(fillers.measure, os.urandom(5000).hex()) for _ in range(BATCH_SIZE)]
         until(lambda: find_notice() or client.job(pool.job).total >= len(futures), "the calls to be sent")
     return notice
 
@@ -60,7 +68,7 @@ def fill_with_arguments(client, pool):
 def fill_with_results(client, pool):
     for _ in range(2 * size_bytes // 500_000):
         pool.submit(fillers.generate, 500_000)
-    return until(lambda: [stall.message for stall in client.job(pool.job).stalls], "the pause")[-1]
+    return until(lambda: find_pause(client, pool.job), "the pause")
 
 
 def fill_from_outside():
