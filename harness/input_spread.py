@@ -7,7 +7,6 @@ import json
 import os
 import time
 from pathlib import Path
-from typing import Final
 
 import attrs
 
@@ -18,7 +17,6 @@ from swarm import Pool
 from swarm.client import Client
 
 #: Workers find each other, and report their peers, every 10 s.
-START_TIMEOUT_S: Final = 180.0
 
 
 @attrs.frozen(kw_only=True)
@@ -43,7 +41,7 @@ def measure(directory: Path, *, size_mb: int = 100, workers: int = 6, rate_mbit:
         for name in names:
             options = ("--tasks", input_functions.__name__, "--processes", "1", "--label", name, "--mdns", "on")
             scene.worker(root, *options, name=name, netns=machine, wait=False)
-        until(lambda: _count_meshed(root, workers) == workers, "the workers to connect", within_s=START_TIMEOUT_S)
+        until(lambda: _count_meshed(root, workers) == workers, "the workers to connect")
         # The requester is on the root's machine. It has a pool for each worker, so that each gets one call.
         with server.entered(), Client(root.login_url, root.operator_key) as client, contextlib.ExitStack() as stack:
             pools = [stack.enter_context(Pool(client=client, labels=name)) for name in names]

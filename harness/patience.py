@@ -4,5 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-#: This only prevents hangs, so it is several times what a loaded machine needs. Tests of timing set their own limits.
-TEST_TIMEOUT_S: Final = 180.0
+#: This only detects hangs. On a slow machine that runs other tests too, a step can take ten times as long as it does
+#: alone. Tests of timing set their own limits.
+TEST_TIMEOUT_S: Final = 600.0

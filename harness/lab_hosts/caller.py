@@ -15,8 +15,6 @@ from harness.lab_hosts.lab import Lab
 from harness.lab_hosts.mirror import make_python_mirror
 from harness.scene import PROJECT, until
 
-#: Two hosts install Python and scikit-learn, perhaps on one busy machine.
-INSTALLATION_S = 600
 FILES = ("--read", "data", "--files", "out")
 
 
@@ -35,7 +33,7 @@ def prepare_caller(caller: Caller, directory: Path, variables: Mapping[str, str]
 
 
 def create_caller(directory: Path, variables: Mapping[str, str] = {}, **options: int) -> Caller:
-    caller = Caller(directory, {}, timeout_s=INSTALLATION_S)
+    caller = Caller(directory, {})
     prepare_caller(caller, directory, variables, **options)
     return caller
 

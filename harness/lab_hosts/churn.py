@@ -12,12 +12,12 @@ import psutil
 
 from harness.lab_hosts.caller import (
     FILES,
-    INSTALLATION_S,
     list_shared,
     open_caller,
     wait_until_clean,
 )
 from harness.lab_hosts.lab import Host, Lab
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 from swarm.system.process.retention import measure_tree
 
@@ -39,14 +39,14 @@ def check_churn(lab: Lab, directory: Path) -> dict[str, float]:
     samples = []
     places = ("--on", "h1,h2", "--on", "2*ssh login srun -c1")
     with caller.watch(*places, "--no-local", "--files", "out", "rounds.py", "4", str(rounds)) as terminal:
-        until(lambda: terminal.output.count(": joined") == 4, "all workers", within_s=INSTALLATION_S)
+        until(lambda: terminal.output.count(": joined") == 4, "all workers")
         for minute in range(MINUTES):
             _disturb(hosts[minute % 4], is_killed=(minute + minute // 4) % 2 == 0)
             assert terminal.process.poll() is None
             samples.append(_measure(directory))
             print(f"  minute {minute + 1}: {terminal.output.count(': lost')} lost, {samples[-1]}", flush=True)
         rounds.write_text("0")
-        assert terminal.process.wait(INSTALLATION_S) == 0
+        assert terminal.process.wait(TEST_TIMEOUT_S) == 0
         terminal.wait()
         values = [line for line in terminal.lines if line.startswith("round ")]
         files = caller.take_files()

@@ -7,8 +7,9 @@ import time
 from pathlib import Path
 
 from harness.caller import Caller
-from harness.lab_hosts.caller import INSTALLATION_S, add_host, create_caller
+from harness.lab_hosts.caller import add_host, create_caller
 from harness.lab_hosts.lab import Lab
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 
 
@@ -43,7 +44,7 @@ def check_quarters(lab: Lab, directory: Path) -> dict[str, float]:
     _write_files(caller, "large.bin", 1, 250_000_000)
     lab.limit_uplink(12_500_000)
     before_bytes = lab.sent_bytes()
-    lines = caller.read_screen("--on", ",".join(names), "--no-local", "large.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen("--on", ",".join(names), "--no-local", "large.py")
     figures["copies of the file"] = (lab.sent_bytes() - before_bytes) / 250e6
     assert caller.run_plain("large.py")[0] in lines, lines
     assert not any("ran no calls" in line for line in lines), lines
@@ -89,7 +90,7 @@ def _run(caller: Caller, on: str, pattern: str, count: int, pause_s: float = 0) 
     with caller.watch("--on", on, "--no-local", "checksums.py", pattern, str(count), str(pause_s)) as terminal:
         until(lambda: "first result" in terminal.output, "the first result")
         first_s = time.monotonic() - started_at
-        assert terminal.process.wait(INSTALLATION_S) == 0
+        assert terminal.process.wait(TEST_TIMEOUT_S) == 0
         total_s = time.monotonic() - started_at
         terminal.wait()
         assert expected in terminal.lines

@@ -14,7 +14,6 @@ from pathlib import Path
 from harness.lab_hosts import churn, file_scenarios, slurm_scenarios, ssh_scenarios
 from harness.lab_hosts.caller import (
     FILES,
-    INSTALLATION_S,
     count_calls,
     create_caller,
     forget_notices,
@@ -23,6 +22,7 @@ from harness.lab_hosts.caller import (
     wait_until_clean,
 )
 from harness.lab_hosts.lab import Lab
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 
 
@@ -34,7 +34,7 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     on = ("--on", "h1,h2", "--no-local")
 
     expected, files = caller.run_plain("convert.py", "0")
-    lines = caller.read_screen(*on, *FILES, "convert.py", "1", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, *FILES, "convert.py", "1")
     assert expected in lines, lines
     assert caller.take_files() == files
     assert sum("installing Python" in line for line in lines) == 1, lines
@@ -42,7 +42,7 @@ def check_bare_hosts(lab: Lab, directory: Path) -> dict[str, float]:
     assert sum(count_calls(lines).values()) == 30, lines
     assert not any("without a sandbox" in line for line in lines), lines
 
-    lines = caller.read_screen(*on, "parse.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, "parse.py")
     assert "[0, 1, 2, 3]" in lines, lines
     assert not any("bafk" in line for line in lines), lines
     wait_until_clean(lab)
@@ -64,7 +64,7 @@ def check_again(lab: Lab, directory: Path) -> dict[str, float]:
     caller = open_caller(lab, directory)
     for _ in range(2):
         before_bytes = lab.sent_bytes()
-        lines = caller.read_screen("--on", "h1,h2", "--no-local", "search.py", within_s=INSTALLATION_S)
+        lines = caller.read_screen("--on", "h1,h2", "--no-local", "search.py")
         assert "93.8% correct with {'max_depth': 16, 'n_estimators': 100}" in lines, lines
     figures["MB sent for the second search"] = (lab.sent_bytes() - before_bytes) / 1e6
     assert figures["MB sent for the second search"] < 1, figures
@@ -130,13 +130,13 @@ def check_peers(lab: Lab, directory: Path) -> dict[str, float]:
     names = [lab.add_host(f"h{number}", cores=1).name for number in range(1, 5)]
     caller = open_caller(lab, directory)
     on = ("--on", ",".join(names), "--no-local")
-    caller.read_screen(*on, "sleep.py", "40", "1", within_s=INSTALLATION_S)
+    caller.read_screen(*on, "sleep.py", "40", "1")
     generator = random.Random(0)
     with (caller.directory / "large.bin").open("wb") as file:
         file.writelines(generator.randbytes(1_000_000) for _ in range(500))
     lab.limit_uplink(12_500_000)
     before_bytes = lab.sent_bytes()
-    lines = caller.read_screen(*on, "--read", "large.bin", "large.py", within_s=INSTALLATION_S)
+    lines = caller.read_screen(*on, "--read", "large.bin", "large.py")
     copies = (lab.sent_bytes() - before_bytes) / 500e6
     assert list(count_calls(lines)) == names, lines
     assert caller.run_plain("large.py")[0] in lines
@@ -161,7 +161,7 @@ def check_troubles(lab: Lab, directory: Path) -> dict[str, float]:
             time.sleep(2)
             assert terminal.output.count("password:") == count  # the next one waits
             terminal.type("secret\n")
-        assert terminal.process.wait(INSTALLATION_S) == 0
+        assert terminal.process.wait(TEST_TIMEOUT_S) == 0
         text = "\n".join(terminal.lines)
     assert expected in text, text
     assert caller.take_files() == files
@@ -184,7 +184,7 @@ def check_ending(lab: Lab, directory: Path) -> dict[str, float]:
     for ending in ("Ctrl-C", "SIGKILL", "SIGKILL of the group", "a lost network"):
         forget_notices(caller)
         with caller.watch(*places, "--no-local", "sleep.py", "1000", "1") as terminal:
-            until(lambda: terminal.output.count(": joined") == 2, "both workers", within_s=INSTALLATION_S)
+            until(lambda: terminal.output.count(": joined") == 2, "both workers")
             until(lambda: "first result" in terminal.output, "a result")
             if ending == "a lost network":
                 with lab.disconnected():
@@ -208,7 +208,7 @@ def check_resuming(lab: Lab, directory: Path) -> dict[str, float]:
     lab.add_host("h2", cores=1, sees=list_shared(caller))
     expected, files = caller.run_plain("convert.py", "0")
     arguments = ("--on", "h1,h2", "--no-local", *FILES, "convert.py", "1")
-    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0")
     with caller.watch(*arguments) as terminal:
         until(lambda: len(list(caller.directory.glob("out/*"))) > 20, "half of the files")
         terminal.process.kill()

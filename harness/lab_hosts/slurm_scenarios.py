@@ -11,7 +11,6 @@ from pathlib import Path
 
 from harness.caller import Caller
 from harness.lab_hosts.caller import (
-    INSTALLATION_S,
     create_caller,
     list_shared,
     open_caller,
@@ -145,7 +144,7 @@ def check_shells_and_gpus(lab: Lab, directory: Path) -> dict[str, float]:
     places = ("--on", "ssh login srun -c1 --gres=gpu:1", "--on", "ssh login srun --begin=now+1hour")
     for shell in ("/usr/bin/fish", "/usr/bin/tcsh"):
         accounts.write_text(original.replace("/bin/bash", shell))
-        text = "\n".join(caller.read_screen(*places, "--no-local", "analysis.py", within_s=INSTALLATION_S))
+        text = "\n".join(caller.read_screen(*places, "--no-local", "analysis.py"))
         assert ": GPUs 0 of 2" in text, text
         assert ": queued" in text, text
         assert "without a sandbox" not in text, text

@@ -11,7 +11,6 @@ import sys
 from pathlib import Path
 
 from harness.lab_hosts.caller import (
-    INSTALLATION_S,
     add_host,
     count_calls,
     create_caller,
@@ -21,6 +20,7 @@ from harness.lab_hosts.caller import (
 )
 from harness.lab_hosts.lab import Lab
 from harness.package_index import Index, IndexServer
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 
 _REPEATED_CELL = """
@@ -113,7 +113,7 @@ def check_short_runs(lab: Lab, directory: Path) -> dict[str, float]:
     figures: dict[str, float] = {}
     for number in range(1, 21):
         seconds = "1" if number <= 8 else "3"  # on a busy machine, even a prepared host needs 15 s to start
-        lines = caller.read_screen("--on", "h1,h2", "short.py", seconds, within_s=INSTALLATION_S)
+        lines = caller.read_screen("--on", "h1,h2", "short.py", seconds)
         for name in re.findall(r"(h\d): joined", " ".join(lines)):
             figures.setdefault(f"runs until {name} joins", number)
         assert "435" in lines, lines
@@ -130,7 +130,7 @@ def check_short_runs(lab: Lab, directory: Path) -> dict[str, float]:
 
     lab.limit_uplink(None)
     lab.add_host("h3", home="h3", cores=2)
-    caller.read_screen("--on", "h3", "--no-local", "short.py", "0", within_s=INSTALLATION_S)
+    caller.read_screen("--on", "h3", "--no-local", "short.py", "0")
     needed_mb = 2 * (lab.sent_bytes() / 1e6 - figures["MB sent"])
     assert figures["MB sent"] < 1.15 * needed_mb, (figures, needed_mb)
     return {**figures, "MB without interruptions": needed_mb}
@@ -165,12 +165,12 @@ def check_packages(lab: Lab, directory: Path) -> dict[str, float]:
         caller.variables |= server.environment
         server.cut_downloads = 1000
         with caller.watch(*arguments) as terminal:
-            assert terminal.process.wait(INSTALLATION_S) == 1
+            assert terminal.process.wait(TEST_TIMEOUT_S) == 1
             terminal.wait()
             assert terminal.output.count("The hosts lack a package") == 1
             assert "optional" not in terminal.output
         server.cut_downloads = 3
-        lines = caller.read_screen(*arguments, within_s=INSTALLATION_S)
+        lines = caller.read_screen(*arguments)
     assert "1.0 hello" in lines, lines
     assert not any("lack" in line for line in lines), lines
     return {}
@@ -181,7 +181,7 @@ def check_verdicts(lab: Lab, directory: Path) -> dict[str, float]:
     lab.add_host("h1", cores=2, has_python=True, has_bubblewrap=True)
     caller = open_caller(lab, directory, files=50)
     caller.variables["SWARM_PROCESSES"] = "2"
-    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+    caller.read_screen("--on", "h1", "--no-local", "sleep.py", "1", "0")
 
     lines = caller.read_screen("--on", "h1", "sleep.py", "2", "10")
     assert lines[0].startswith("No calls are going to h1"), lines
@@ -217,7 +217,7 @@ def check_homes(lab: Lab, directory: Path) -> dict[str, float]:
     options = {"cores": 1, "has_python": True, "has_bubblewrap": True}
     for flag in ("ro", "noexec"):
         lab.add_host(flag, home=flag, daemons=[f"mount -o remount,bind,{flag} /home/user"], **options)
-        assert "1" in caller.read_screen("--on", flag, "--no-local", "sleep.py", "1", "0", within_s=INSTALLATION_S)
+        assert "1" in caller.read_screen("--on", flag, "--no-local", "sleep.py", "1", "0")
     return {}
 
 
@@ -226,14 +226,14 @@ def check_caches(lab: Lab, directory: Path) -> dict[str, float]:
     caller = open_caller(lab, directory)
     host = lab.add_host("full", home_bytes=1 << 20, cores=1, has_python=True, has_bubblewrap=True)
     arguments = ("--on", "full", "--no-local", "parse.py")
-    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments, within_s=INSTALLATION_S)
+    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments)
     wait_until_clean(lab)
     for pattern in ("lxml/etree.*.so", "trio/_sync.py"):
         paths = list(host.path("/var/tmp").rglob(pattern))
         assert paths
         for path in paths:
             path.unlink()
-    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments, within_s=INSTALLATION_S)
+    assert "[0, 1, 2, 3]" in caller.read_screen(*arguments)
     return {}
 
 

@@ -41,7 +41,7 @@ def _start(lab: CodeLab, interface: str, style: str, file: Path, calls: int) -> 
 
 
 def _count_failed(program: Program, interface: str, style: str) -> dict[str, float]:
-    (report,) = program.finish(2 * TEST_TIMEOUT_S)
+    (report,) = program.finish(TEST_TIMEOUT_S)
     assert report["failed"] <= GOALS[interface, style], (interface, style, report)
     return {f"{interface}, {style}: failed calls": report["failed"]}
 

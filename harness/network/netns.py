@@ -13,6 +13,7 @@ import re
 import subprocess
 from collections.abc import Iterator
 
+from harness.patience import TEST_TIMEOUT_S
 from harness.tied import is_process_alive
 
 _CLONE_NEWNET = 0x40000000
@@ -72,7 +73,7 @@ def _set_namespace(libc: ctypes.CDLL, descriptor: int) -> None:
 
 
 def _run(*argv: str) -> str:
-    result = subprocess.run(argv, capture_output=True, text=True, timeout=10, check=False)
+    result = subprocess.run(argv, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
     assert result.returncode == 0, f"{' '.join(argv)}: {result.stderr}"
     return result.stdout
 

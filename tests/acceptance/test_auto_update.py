@@ -77,7 +77,7 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewMachine]:
         copy_packages(resolve_locks("x86_64-manylinux_2_28", "worker", "build"), machine.index)
         root = scene.root(*ROOT_OPTIONS)
         installer = scene.start("line", machine.build_command(f"{build_line(root)} --version"))
-        assert installer.wait(4 * TEST_TIMEOUT_S) == 0, installer.tail()
+        assert installer.wait(TEST_TIMEOUT_S) == 0, installer.tail()
         root.kill()
         machine.add_program("systemctl", SYSTEMCTL)
         machine.home.rename(machine.home.with_name("original"))
@@ -241,7 +241,7 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
     site.gate.set()
 
     tasks = [task["id"] for task in first["tasks"] + second["tasks"]]
-    until(lambda: all_have(root, tasks, "paid"), "the payments", within_s=3 * TEST_TIMEOUT_S, guard=processes)
+    until(lambda: all_have(root, tasks, "paid"), "the payments", guard=processes)
     paths = [f"/{name}/{n}" for name in names for n in range(4)]
     assert sorted(read_titles(root, first["job"]) + read_titles(root, second["job"])) == paths
     assert sorted(site.visits) == paths
@@ -345,7 +345,7 @@ def test_service_returns_from_a_broken_line_and_later_updates_itself(machine, sc
 
     def type_line(line: str, *, code: int = 0) -> str:
         process = scene.start("owner", machine.build_command(line))
-        assert process.wait(2 * TEST_TIMEOUT_S) == code, process.tail()
+        assert process.wait(TEST_TIMEOUT_S) == code, process.tail()
         return process.out.read_text()
 
     type_line(f"{launcher} install-service {shlex.quote(root.join_link)} --p2p off")

@@ -30,5 +30,5 @@ def test_files_are_intact_and_no_thread_remains(swarm_over_tls, tmp_path, rounds
     scene, site = swarm_over_tls
     command = [sys.executable, closing_program.__file__, str(tmp_path), site, str(rounds)]
     program = scene.start(f"program-{rounds}", command, env={"PYTHONPATH": str(PROJECT)})
-    assert program.wait(3 * TEST_TIMEOUT_S) == 0, scene.tails()
+    assert program.wait(TEST_TIMEOUT_S) == 0, scene.tails()
     assert len(program.out.read_text().splitlines()) == rounds

@@ -23,7 +23,6 @@ from tests.acceptance.test_guide import read_commands
 pytestmark = [pytest.mark.hardhat, pytest.mark.kubo, pytest.mark.slow]
 
 #: Under a minute on an idle machine of two cores.
-DEMO_S = 2 * TEST_TIMEOUT_S
 PAID = r"demo ok: 27 tasks, 26 completed and verified, 26 paid, 1 refunded, \d+ s"
 UNPAID = r"demo ok: 27 tasks, 26 completed and verified, 1 dead link, \d+ s"
 UNSANDBOXED = "calls are unsandboxed, because bubblewrap"
@@ -78,7 +77,7 @@ def list_labels(lines: list[str]) -> list[str]:
 def test_demo_prints_summary_and_cleans_up(tmp_path: Path) -> None:
     directory, out = tmp_path / "demo", tmp_path / "out"
     directory.mkdir()
-    code = start(directory, out).wait(DEMO_S)
+    code = start(directory, out).wait(TEST_TIMEOUT_S)
 
     text = out.read_text()
     summary = re.fullmatch(PAID, text.splitlines()[-1])
@@ -142,7 +141,7 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     directory.mkdir()
     start_demo, add_worker = read_commands("Start with the demo")
     demo = start(directory, out, *start_demo.split()[1:], "--unpaid")
-    until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done", within_s=DEMO_S)
+    until(lambda: "Press Ctrl-C to stop" in out.read_text(), "the demo to be done")
     assert re.search(UNPAID, out.read_text())
     assert re.search(PROGRAM.format("unsandboxed"), out.read_text())
     assert UNSANDBOXED in out.read_text()
@@ -183,7 +182,7 @@ def test_demo_starts_nothing_if_a_part_is_missing(
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     out = tmp_path / "out"
 
-    assert start(tmp_path, out).wait(DEMO_S) == 1
+    assert start(tmp_path, out).wait(TEST_TIMEOUT_S) == 1
     lines = out.read_text().splitlines()
     assert message in lines[0]
     assert lines[-1].startswith("demo failed")

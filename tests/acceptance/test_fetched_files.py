@@ -12,7 +12,15 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_hosts"), pytest.mar
 
 
 @pytest.mark.netns
-@pytest.mark.parametrize(("host", "trees"), [("box", "20"), ("strict", "6")])
+@pytest.mark.parametrize(
+    ("host", "trees"),
+    [
+        ("box", "5"),
+        ("strict", "3"),
+        pytest.param("box", "20", marks=pytest.mark.exhaustive),
+        pytest.param("strict", "6", marks=pytest.mark.exhaustive),
+    ],
+)
 def test_seeded_operations_on_paths_give_the_results_of_python(caller, host, trees):
     expected, _ = caller.run_plain("operations.py", trees)
 

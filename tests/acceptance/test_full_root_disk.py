@@ -19,9 +19,7 @@ PROGRAMS = Path(__file__).parent / "programs" / "full_disk"
 def run_program(name, *arguments):
     argv = tied(["unshare", "--mount", sys.executable, str(PROGRAMS / name), *arguments])
     environment = {**os.environ, "PYTHONPATH": str(PROJECT)}
-    result = subprocess.run(
-        argv, env=environment, capture_output=True, text=True, timeout=2 * TEST_TIMEOUT_S, check=False
-    )
+    result = subprocess.run(argv, env=environment, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)
     assert result.returncode == 0, result.stderr
     return result.stdout
 

@@ -59,7 +59,7 @@ def run_isolated(blocks: list[str], home: Path) -> str:
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=subprocess.STDOUT,
-                timeout=PAGES + 2 * TEST_TIMEOUT_S,
+                timeout=TEST_TIMEOUT_S,
                 check=True,
             )
     except subprocess.SubprocessError as exc:

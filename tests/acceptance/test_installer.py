@@ -34,8 +34,6 @@ pytestmark = [pytest.mark.netns, pytest.mark.superuser, pytest.mark.curl]
 #: 60 % of a full installation. Python is not counted.
 MAX_DOWNLOAD_BYTES = 57_600_000
 MAX_DISK_BYTES = 180_000_000
-#: An installation needs about 20 s of CPU time.
-INSTALL_TIMEOUT_S = 4 * TEST_TIMEOUT_S
 OPTIONS = "--label new --want off --allow-private on --name 'a \"b\" $c'"
 PROGRAM = """import sys, swarm
 
@@ -59,7 +57,7 @@ esac; exit 0"""
 @pytest.fixture
 def swarm(scene) -> Iterator[Deployment]:
     with new_internet() as internet:
-        yield Deployment(scene, internet, limit_s=INSTALL_TIMEOUT_S)
+        yield Deployment(scene, internet)
 
 
 @pytest.fixture
@@ -83,7 +81,7 @@ class Owner:
 
     def run(self, line: str, *, code: int = 0) -> str:
         process = self.type(line)
-        assert process.wait(INSTALL_TIMEOUT_S) == code, process.tail()
+        assert process.wait(TEST_TIMEOUT_S) == code, process.tail()
         return process.out.read_text() + process.log.read_text()
 
     def start_worker(self, line: str) -> Worker:
@@ -213,7 +211,7 @@ def test_disk_that_fills_up_during_the_packages_is_freed(swarm, machine):
     script = 'mount -t tmpfs -o size=200m none "$0" && "$@"; echo "code $?, files: $(find "$0" -type f)."'
     command = ("sh", "-c", script, machine.home, *machine.build_user_command(line))
     process = swarm.start(swarm.internet.add_host("new"), *command)  # ip netns exec keeps the mount private
-    process.wait(INSTALL_TIMEOUT_S)
+    process.wait(TEST_TIMEOUT_S)
 
     assert "No space left on device" in process.log.read_text()
     assert process.out.read_text().endswith("code 1, files: .\n")

@@ -137,7 +137,7 @@ def test_poison_task_fails_when_workers_restart_and_other_tasks_complete(scene: 
                 victim.start()
         return bool(root.api.job(submitted["job"])["done"])
 
-    until(done, "the job to finish", within_s=3 * TEST_TIMEOUT_S)
+    until(done, "the job to finish")
 
     task = root.api.task(poisoned)
     assert (task["status"], task["reason"]) == ("failed", Reason.WORKER_LOST)

@@ -129,7 +129,7 @@ def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path
     ):
         failure = pool.submit(fail)
         paths = [str(markers[number]) if number in markers else None for number in range(CALLS)]
-        results = pool.map(square_after_kill, range(CALLS), paths, buffersize=12, timeout=2 * TEST_TIMEOUT_S)
+        results = pool.map(square_after_kill, range(CALLS), paths, buffersize=12, timeout=TEST_TIMEOUT_S)
         os.kill(wait_for_pid(markers[5]), signal.SIGKILL)
         wait_for_pid(markers[11])
         values = [next(results) for _ in range(5)]

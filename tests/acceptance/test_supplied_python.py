@@ -15,6 +15,7 @@ from harness.internet_check.deployment import Deployment
 from harness.network.internet import new_internet
 from harness.one_line import NewMachine, copy_packages, new_machine, resolve_locks
 from harness.package_index import write_files
+from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD, paying_on
 from harness.preloaded import run
 from harness.scene import PROJECT, until
@@ -26,7 +27,7 @@ from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.installer.python import WORKER_PYTHON, list_local_builds
 from tests.acceptance.calls import result, run_bundle
-from tests.acceptance.test_installer import INSTALL_TIMEOUT_S, Owner, start_root
+from tests.acceptance.test_installer import Owner, start_root
 
 pytestmark = pytest.mark.sandbox
 
@@ -87,7 +88,7 @@ def test_one_line_gives_a_sandboxed_worker_that_runs_a_paid_call_on_another_pyth
     with new_machine() as machine, new_internet() as internet:
         machine.replace_curl_with_wget()
         fill_index(machine)
-        swarm = Deployment(scene, internet, limit_s=INSTALL_TIMEOUT_S)
+        swarm = Deployment(scene, internet)
         server = internet.add_host("server")
         owner = Owner(swarm, machine)
         with server.entered(), running_hardhat() as hardhat, paying_on(hardhat, swarm.directory) as paid:
@@ -103,7 +104,7 @@ def test_one_line_gives_a_sandboxed_worker_that_runs_a_paid_call_on_another_pyth
             options = ("--reward", f"{REWARD}wei", "--budget", "0.1eth", swarm.directory / "project/program.py")
             path = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin"}
             program = swarm.start(requester, "swarm", "python", *options, env=path)
-            assert program.wait(INSTALL_TIMEOUT_S) == 0, program.tail()
+            assert program.wait(TEST_TIMEOUT_S) == 0, program.tail()
 
             assert json.loads(program.out.read_text()) == {"version": OWN_PYTHON, **EXPECTED}
             address = swarm.read_listing(worker)["address"]

@@ -53,7 +53,6 @@ def count_gossip(root):
     return sum(worker.get("network", {}).get("arrivals", {}).get("by_gossip", 0) for worker in root.api.workers())
 
 
-@pytest.mark.timeout(900)
 def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, needs_hardhat, needs_kubo):
     with Network(seed=1) as network, Scene(tmp_path, cold_start=True) as scene:
         server, *shops = (network.host(name) for name in ("root", "tea", "coffee"))
@@ -76,7 +75,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
             scene.worker(root, "--allow-private", "on", "--name", name, name=name, netns=hosts[name], wait=False)
             for name in NAMES
         ]
-        until(lambda: sum(one.get("gossip", 0) for one in root.api.workers()) == len(NAMES), "gossip", within_s=240)
+        until(lambda: sum(one.get("gossip", 0) for one in root.api.workers()) == len(NAMES), "gossip")
 
         output = tmp_path / "rows.jsonl"
         command = ["swarm", "crawl", *(site.url for site in sites), "-e", "title=h1::text", "--require", "title"]
@@ -86,7 +85,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
         job = until(lambda: root.api.call("GET", "/v1/jobs").ok()["items"], "the job")[0]["id"]
 
         def wait_for_pages(count):
-            until(lambda: root.api.job(job)["counts"].get("completed", 0) >= count, f"{count} pages", within_s=240)
+            until(lambda: root.api.job(job)["counts"].get("completed", 0) >= count, f"{count} pages")
 
         wait_for_pages(30)
         assert root.process.stop() == 0
@@ -102,7 +101,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
                 "",
                 within_s=2 * HANG_S,
             )
-        assert crawl.wait(4 * TEST_TIMEOUT_S) == 0
+        assert crawl.wait(TEST_TIMEOUT_S) == 0
 
         titles = sorted(json.loads(line)["title"] for line in output.read_text().splitlines())
         assert titles == sorted(f"Tea {number} of {shop.address}" for shop in shops for number in range(ITEMS))
@@ -119,7 +118,7 @@ def test_a_paid_crawl_finishes_without_losing_an_attempt(tmp_path, needs_netns, 
             )
         assert failures.keys() <= {"connect"}
         earned = {address: count * REWARD for address, count in Counter(task["assignee"] for task in tasks).items()}
-        until(lambda: {address: paid.ether(address) for address in earned} == earned, "exact balances", within_s=240)
+        until(lambda: {address: paid.ether(address) for address in earned} == earned, "exact balances")
         assert {worker.address for worker in workers[:2]} <= earned.keys()
         assert root.api.count_credit() == len(tasks)
         messages = read_messages(subscriber)

@@ -57,7 +57,7 @@ def crawls(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Mapping[str, Cr
                 timeout_error = ""
                 try:
                     # The jobs share the worker, so the first may take as long as all of them.
-                    root.api.wait_done(job, within_s=3 * TEST_TIMEOUT_S, guard=[worker.process])
+                    root.api.wait_done(job, guard=[worker.process])
                 except WaitTimeout as exc:
                     timeout_error = str(exc)
                     client.cancel_job(job)

@@ -24,7 +24,7 @@ from harness.services.browser import FLAGS
 T = TypeVar("T")
 
 #: Generous, but shorter than the test timeout, so that a failure names the missing element.
-ELEMENT_TIMEOUT_MS = 45_000.0
+ELEMENT_TIMEOUT_MS = 1000 * TEST_TIMEOUT_S / 3
 expect.set_options(timeout=ELEMENT_TIMEOUT_MS)
 
 

@@ -17,7 +17,6 @@ import time
 
 import trio
 
-from harness.patience import TEST_TIMEOUT_S
 from harness.sites import open_site, redirect
 from harness.tied import tied
 from tests.swarm.apps.crawler.browser.harness import PROGRAM, open_renderer, page, script
@@ -26,6 +25,8 @@ from tests.swarm.apps.crawler.browser.harness import PROGRAM, open_renderer, pag
 MOCK_HOST = "127.0.0.2"
 #: WebRTC ignores the loopback interface, so the mock host is also on a cable whose ends are both in the namespace.
 CABLE_HOST = "10.213.9.1"
+#: A plain browser gets this long for its requests, and is then started again.
+VISIT_S = 20.0
 ADD = "document.body.append(Object.assign(document.createElement('%s'), {%s}))"
 ICE = """const peer = new RTCPeerConnection({iceServers: [{urls: '%s', username: 'a', credential: 'b'}]});
     peer.createDataChannel(''); peer.setLocalDescription(); (window.peers ??= []).push(peer)"""
@@ -94,7 +95,7 @@ def main(mode):
 
     def browse():
         with open_plain_browser(f"{site.url}/"):
-            deadline = time.monotonic() + TEST_TIMEOUT_S / 9
+            deadline = time.monotonic() + VISIT_S
             while list_missing() and time.monotonic() < deadline:
                 time.sleep(0.05)
 
