@@ -32,8 +32,11 @@ from swarm.protocol.versions import PROTOCOL_RELEASE
 pytestmark = [pytest.mark.slow, pytest.mark.curl, pytest.mark.xdist_group("auto-update")]
 
 NEW = "99.0.0"
-ROOT_OPTIONS = ("--p2p", "off", "--allow-private", "on", "--host-rate", "0")
-OPTIONS = ("--p2p", "off", "--allow-private", "on", "--auto-update", "--update-delay", "1s")
+#: A page that is held during an upgrade must outlast it.
+LONG_LEASE = ("--first-lease", f"{TEST_TIMEOUT_S:g}")
+LONG_FETCH = ("--fetch-timeout", f"{TEST_TIMEOUT_S:g}")
+ROOT_OPTIONS = ("--p2p", "off", "--allow-private", "on", "--host-rate", "0", *LONG_LEASE)
+OPTIONS = ("--p2p", "off", "--allow-private", "on", "--auto-update", "--update-delay", "1s", *LONG_FETCH)
 #: Edits of a release: a file, a text in it, and its replacement.
 Edit = tuple[str, str, str]
 NEW_PROTOCOL = ("swarm/protocol/versions.py", f'Final = "{PROTOCOL_RELEASE}"', f'Final = "{NEW}"')
@@ -216,11 +219,10 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
     hardhat = scene.closing.enter_context(running_hardhat())
     paid = scene.closing.enter_context(paying_on(hardhat, scene.directory))
     kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
-    root = scene.root(*paid.options, "--allow-private", "on", "--ipfs", kubo.multiaddr)
+    root = scene.root(*paid.options, "--allow-private", "on", "--ipfs", kubo.multiaddr, *LONG_LEASE)
     secret = f"{hardhat.url}/?token=very-secret"
     names = ("ada", "bob", "eve")
-    options = ("--rpc", secret, "--fetch-timeout", "10m")
-    owners = [Owner(scene, machine, root, name, "--label", name, *options) for name in names]
+    owners = [Owner(scene, machine, root, name, "--label", name, "--rpc", secret) for name in names]
     processes = [owner.process for owner in owners]
     (old,) = machine.installation.glob("packages-*")
     for owner in owners:

@@ -79,7 +79,10 @@ def test_a_restore_revives_nothing_until_the_operator_confirms(scene: Scene) -> 
     assert [api.call("GET", "/v1/jobs").status for api in (mallory, second.api, operator)] == [503, 503, 200]
     refused = mallory.call("GET", "/v1/jobs")
     assert (refused.code, str(data).encode() in refused.raw) == ("access_suspended", False)
-    (alert,) = (event for event in second.process.events("alert_began") if event["code"] == "access_suspended")
+    (alert,) = until(
+        lambda: [event for event in second.process.events("alert_began") if event["code"] == "access_suspended"],
+        "the alert",
+    )
     assert alert["hint"].endswith(f"swarm-root recovery confirm --data {data}")
     assert str(data).encode() not in operator.call("GET", "/v1/alerts").raw
     assert operator.job(job)["counts"] == {"pending": 1}

@@ -97,9 +97,16 @@ def scrape(scene: Scene, root: Root, site: Site, command: str, *options: str) ->
     return " ".join(job.log.read_text().split())
 
 
+def wait_for_polls(root: Root) -> None:
+    """A worker is listed before its first poll, but gets its share of the pages only afterwards."""
+    until(lambda: all(worker.get("kinds") for worker in root.api.workers()), "every worker's first poll")
+
+
 def start_workers(scene: Scene, root: Root, *options: str, env: dict[str, str] | None = None) -> Sequence[Worker]:
     carol = scene.worker(root, *OPTIONS, "--name", "carol", "--contact", CONTACT, *options, name="carol", env=env)
-    return [carol, *scene.workers(root, *OPTIONS, names=["alice", "bob"])]
+    others = scene.workers(root, *OPTIONS, names=["alice", "bob"])
+    wait_for_polls(root)
+    return [carol, *others]
 
 
 def run_paid_jobs(
@@ -171,6 +178,7 @@ def test_start_page_from_a_filter_is_fetched_again(scene: Scene, fault: str) -> 
     root = scene.root("--allow-private", "on", "--host-rate", "40")
     for name in ("alice", "bob"):
         scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
+    wait_for_polls(root)
     site = serve_shop(scene, (NETWORK_FAULTS | DISGUISED_FAULTS)[fault], filters_first=True)
 
     scrape(scene, root, site, "crawl")
@@ -183,6 +191,7 @@ def test_crawl_does_not_end_on_a_start_page_that_one_worker_has_seen(scene: Scen
     root = scene.root("--allow-private", "on", "--host-rate", "40")
     for name in ("alice", "bob", "carol"):
         scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
+    wait_for_polls(root)
     env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
 
     def crawl(pages: dict[str, str], notice: str = "") -> tuple[list[str], int]:

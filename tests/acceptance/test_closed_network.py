@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, Scene, noop, until
 from harness.services.kubo import make_kubo, running_kubo
 
@@ -44,7 +45,7 @@ def test_only_peers_with_the_key_can_connect(scene: Scene) -> None:
     job = root.api.submit([noop(size=20_000)])["job"]
     root.api.wait_done(job)
     (task,) = root.api.tasks_of(job)
-    assert kubo.command("block", "stat", "--timeout=20s", task["result"])
+    assert kubo.command("block", "stat", f"--timeout={TEST_TIMEOUT_S:g}s", task["result"])
 
 
 def _environment(repository: Path) -> dict[str, str]:

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.netns
 
 NO_P2P = ("--p2p", "off")
 WORKER_ENV = {"SWARM_P2P": "off"}
+REQUEST_OPTIONS = {"trust_env": False, "timeout": TEST_TIMEOUT_S}
 
 
 @pytest.fixture
@@ -53,10 +54,10 @@ def test_one_url_is_enough_for_an_open_swarm(swarm: Deployment) -> None:
     assert not [stream for stream in streams if b"HTTP/1.1" in stream]
 
     with laptop.entered():
-        response = httpx.get(f"{plain}/join?a=b", trust_env=False)
+        response = httpx.get(f"{plain}/join?a=b", **REQUEST_OPTIONS)
     assert (response.status_code, response.headers["Location"]) == (307, f"{secure}/join?a=b")
     with server.entered():  # as through a tunnel
-        response = httpx.get(f"http://127.0.0.1:{API_PORT}/", headers={"Host": "root.example:81"}, trust_env=False)
+        response = httpx.get(f"http://127.0.0.1:{API_PORT}/", headers={"Host": "root.example:81"}, **REQUEST_OPTIONS)
     assert response.headers["Location"] == "https://root.example:81/"
 
     like_windows = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -7,6 +7,7 @@ import pytest
 
 from harness.lab_suite.code_lab import POOL, CodeLab
 from harness.lab_suite.storage import MB, delete_jobs, fill_store, measure_blocks
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 from tests.acceptance.test_money import Programs, settled, wallet
 
@@ -44,7 +45,8 @@ def test_result_that_waits_for_room_blocks_no_other_job_and_is_paid_once(scene, 
     assert [event["fence"] for event in events if event["move"] == "granted"] == [fence]
     assert [payment["step"] for payment in view["payments"]] == ["on_chain", "paid"]
     request = {"jsonrpc": "2.0", "id": 1, "method": "eth_getBalance", "params": [worker.address, "latest"]}
-    assert int(httpx.post(wallet.url, json=request, trust_env=False).json()["result"], 16) == REWARD_WEI
+    response = httpx.post(wallet.url, json=request, trust_env=False, timeout=TEST_TIMEOUT_S)
+    assert int(response.json()["result"], 16) == REWARD_WEI
 
 
 def test_prefetched_calls_leave_the_reserve_to_other_jobs(scene):

@@ -255,7 +255,8 @@ def call_sent_code(swarm: Deployment, requester: Host) -> dict[str, str]:
 def open_dashboard(swarm: Deployment, host: Host) -> dict[str, str]:
     """Log in from another machine as a browser does, starting at the plain URL, and return the secrets."""
     key = (swarm.root_data / "operator.key").read_text().strip()
-    browser = httpx.Client(verify=False, follow_redirects=True, trust_env=False)  # noqa: S501 -- the user's exception
+    options = {"follow_redirects": True, "trust_env": False, "timeout": TEST_TIMEOUT_S}
+    browser = httpx.Client(verify=False, **options)  # noqa: S501 -- the user's exception
     with host.entered(), browser:
         form = browser.get(f"http://{swarm.root_host.ipv4}:{API_PORT}/")
         assert "rita" in browser.post(form.url.join("login"), data={"key": key, "to": "/jobs"}).text

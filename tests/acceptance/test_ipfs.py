@@ -234,8 +234,8 @@ def _providers(kubo: Kubo, cid: str) -> list[str]:
 def _fetch(kubo: Kubo, cid: str) -> bytes:
     """Fetch content through a Kubo node's connected peers."""
     path = Path(kubo.repository) / "fetched"
-    kubo.command("block", "stat", "--timeout=20s", cid)
-    kubo.command("get", "--timeout=20s", "-o", str(path), cid)
+    kubo.command("block", "stat", f"--timeout={TEST_TIMEOUT_S:g}s", cid)
+    kubo.command("get", f"--timeout={TEST_TIMEOUT_S:g}s", "-o", str(path), cid)
     body = path.read_bytes()
     path.unlink()
     return body

@@ -10,6 +10,7 @@ import pytest
 
 from harness.free_port import free_port
 from harness.network.netns import Namespace, two_machines
+from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import PROJECT, Root, Scene, command, noop, until
 from harness.services.kubo import Kubo, running_kubo
@@ -48,7 +49,7 @@ def run_job(root: Root, *, extra_bytes: int, **fields: object) -> list[str]:
     return cids
 
 
-def can_read(machine: Namespace, kubo: Kubo, cid: str, *, timeout: str) -> bool:
+def can_read(machine: Namespace, kubo: Kubo, cid: str, *, timeout: str = f"{TEST_TIMEOUT_S:g}s") -> bool:
     with machine.entered():
         try:
             kubo.call("cat", arg=cid, timeout=timeout)
@@ -71,7 +72,7 @@ def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
     assert root.process.events("results_are_public")
 
     for cid in run_job(root, extra_bytes=0):  # only the root's Kubo has a connection to the outsider so far
-        assert can_read(there, outsider, cid, timeout="20s")
+        assert can_read(there, outsider, cid)
     refused = root.api.call("POST", "/v1/tasks", {"tasks": [noop()], "request": LOGIN})
     for line in json.loads(refused.raw)["error"]["message"].rpartition(": ")[2].split(" && "):
         assert line in (PROJECT / "deploy/close-kubo.sh").read_text()
@@ -92,7 +93,7 @@ def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
     ordinary = run_job(root, extra_bytes=2)
 
     for cid in ordinary:  # from the worker
-        assert can_read(there, outsider, cid, timeout="20s")
+        assert can_read(there, outsider, cid)
     for cid in private:
         assert not can_read(there, outsider, cid, timeout="300ms")
     with there.entered():

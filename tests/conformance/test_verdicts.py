@@ -212,7 +212,11 @@ def check_outputs(case, swarm, job):
 
 
 def check_json(case, swarm, root, job):
-    response = httpx.get(f"{root.url}/v1/jobs/{job}/report", headers={"Authorization": f"Bearer {root.operator_key}"})
+    response = httpx.get(
+        f"{root.url}/v1/jobs/{job}/report",
+        headers={"Authorization": f"Bearer {root.operator_key}"},
+        timeout=TEST_TIMEOUT_S,
+    )
     for report in (response.json()["data"], json.loads(swarm("show", job, "--json").out)):
         findings = [(finding["code"], finding["severity"], finding["count"]) for finding in report["findings"]]
         assert findings == ([case.finding] if case.finding else [])
@@ -319,7 +323,9 @@ def test_a_report_is_visible_only_to_those_who_may_read_the_results(swarm, clien
 
     for key, status in ((root.operator_key, 200), (other_key, 404), ("unknown", 401)):
         for name in ("results", "report"):
-            response = httpx.get(f"{root.url}/v1/jobs/{job}/{name}", headers={"Authorization": f"Bearer {key}"})
+            response = httpx.get(
+                f"{root.url}/v1/jobs/{job}/{name}", headers={"Authorization": f"Bearer {key}"}, timeout=TEST_TIMEOUT_S
+            )
             assert response.status_code == status
 
 

@@ -76,7 +76,7 @@ def count_undelivered(worker):
 def test_worker_of_0_7_0_is_refused_and_delivers_its_paid_result_once_upgraded(scene, paid, site, needs_git):
     source = extract_release("0.7.0", scene.directory / "0.7.0")
     old = scene.closing.enter_context(Scene(scene.directory, cold_start=True, source=source))
-    root = old.root(*paid.options, *OPTIONS)
+    root = old.root(*paid.options, *OPTIONS, "--first-lease", f"{TEST_TIMEOUT_S:g}")
     alice = old.worker(root, *OPTIONS, "--name", "attic", name="alice")
     url = f"http://127.0.0.1:{site.server_port}/tea"
     scrape = {"kind": "scrape", "urls": [url], "spec": {"extract": {"name": "h1::text"}}, "reward_wei": str(REWARD)}
