@@ -44,7 +44,7 @@ def kubo(tmp_path_factory: pytest.TempPathFactory, needs_kubo: None) -> Iterator
 
 @pytest.fixture
 def uploader(kubo: Kubo) -> Iterator[IpfsUploader]:
-    with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=20) as uploader:
+    with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=TEST_TIMEOUT_S) as uploader:
         yield uploader
 
 
@@ -53,7 +53,7 @@ def content(size_bytes: int) -> bytes:
 
 
 def add(kubo: Kubo, data: bytes, options: Mapping[str, str] | None = None) -> str:
-    response = httpx.post(f"{kubo.url}/api/v0/add", params=options, files={"file": data}, timeout=60)
+    response = httpx.post(f"{kubo.url}/api/v0/add", params=options, files={"file": data}, timeout=TEST_TIMEOUT_S)
     return str(response.raise_for_status().json()["Hash"])
 
 
@@ -68,7 +68,7 @@ def test_kubo_reads_file_from_our_blocks(kubo: Kubo, uploader: IpfsUploader, siz
     data = content(size_bytes)[::-1]
     dag = build(data)
     uploader.put_blocks(dag.blocks.items())
-    read = httpx.post(f"{kubo.url}/api/v0/cat", params={"arg": dag.root, "offline": "true"}, timeout=60)
+    read = httpx.post(f"{kubo.url}/api/v0/cat", params={"arg": dag.root, "offline": "true"}, timeout=TEST_TIMEOUT_S)
     assert read.content == data
     assert read_file(kubo.multiaddr, dag.root, size_bytes) == data
     stat = httpx.post(
@@ -130,7 +130,7 @@ def test_block_lookup_ends_at_its_timeout(kubo: Kubo) -> None:
 
 def test_concurrent_uploaders_do_not_mix_blocks(kubo: Kubo) -> None:
     def put(number: int) -> None:
-        with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=20) as uploader:
+        with IpfsUploader(kubo.multiaddr, api_key=None, timeout_s=TEST_TIMEOUT_S) as uploader:
             for item in range(20):
                 data = f"{number}/{item}".encode()
                 uploader.put_blocks([(raw_cid(data), data)])

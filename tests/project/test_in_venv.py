@@ -17,6 +17,11 @@ SCRIPTS = sorted(
     for script in (ROOT / "scripts").rglob("*")
     if script.is_file() and not script.suffix and "in_venv import need" in script.read_text(errors="replace")
 )
+#: All scripts restart in the same way, so CI tries only one.
+CASES = [
+    pytest.param(script, marks=() if script == "scripts/checks/simulate" else pytest.mark.exhaustive)
+    for script in SCRIPTS
+]
 #: Runs each script with --help. They share the slow imports of installed packages, but each must find its own helpers.
 RUN_ALL = """
 import contextlib, io, os, runpy, sys
@@ -43,7 +48,7 @@ def run_help(script: str, venv: Path | str) -> subprocess.CompletedProcess[str]:
         env={**os.environ, "SWARM_VENV": str(venv)},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=TEST_TIMEOUT_S,
         check=False,
     )
 
@@ -58,7 +63,7 @@ def test_scripts_are_discovered() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize("script", CASES)
 def test_missing_environment_prints_setup_hint(script: str, tmp_path: Path) -> None:
     result = run_help(script, tmp_path)
     assert result.returncode == 1
@@ -97,14 +102,14 @@ def test_restart_marker_is_not_passed_to_children(tmp_path: Path) -> None:
         env={"PATH": os.environ["PATH"], "SWARM_VENV": sys.prefix},
         capture_output=True,
         text=True,
-        timeout=120,
+        timeout=TEST_TIMEOUT_S,
         check=False,
     )
     assert result.stdout == "['SWARM_VENV']\n", result.stderr
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("script", SCRIPTS)
+@pytest.mark.parametrize("script", CASES)
 def test_script_restarts_in_inactive_environment(script: str, tmp_path: Path) -> None:
     (tmp_path / "bin").mkdir()
     python = tmp_path / "bin" / "python"

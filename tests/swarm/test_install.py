@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from swarm.installer.install import _CHECKED_MODULES, APP_CONTROL_ADVICE, InstallError, install, install_lock
+from swarm.installer.install import _CHECKED_MODULES, APP_CONTROL_ADVICE, InstallError, _find_pip, install, install_lock
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("install")]
 
 
 def write_wheel(path: Path, files: dict[str, str]) -> Path:
@@ -47,6 +47,20 @@ def index(tmp_path, monkeypatch):
     )
     monkeypatch.setenv("PIP_CONFIG_FILE", str(tmp_path / "pip.conf"))
     return index
+
+
+@pytest.fixture(scope="module")
+def unpacked_pip(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("pip")
+    with zipfile.ZipFile(_find_pip()) as archive:
+        archive.extractall(directory)
+    return directory
+
+
+@pytest.fixture(autouse=True)
+def cached_pip(unpacked_pip, monkeypatch):
+    """Python caches no bytecode for a wheel, so it would compile pip for each of its many runs."""
+    monkeypatch.setattr("swarm.installer.install._find_pip", lambda: unpacked_pip)
 
 
 @pytest.fixture(autouse=True)

@@ -38,13 +38,23 @@ FORMATS = range(1, 9)
 RELEASES = [pytest.param(data_format, id=f"format_{data_format}") for data_format in FORMATS]
 #: The list page and the number of each item, in the site's order.
 ITEMS = [(SITE + page, item) for page, items in PAGES.items() for item in items]
+
+
+def list_marks(data_format: int, command: Command, output: str) -> list[pytest.MarkDecorator]:
+    """CI resumes each command from its first and its latest format. The formats between them wait for a release."""
+    marks = [pytest.mark.postgres] if output == recorded.POSTGRESQL else []
+    if command.since < data_format < FORMATS[-1]:
+        marks.append(pytest.mark.exhaustive)
+    return marks
+
+
 #: pytest reorders tests that share a module-scoped parameter. Each case is unique, so that it groups them only by
 #: format and starts each root once.
 INTERRUPTED = [
     pytest.param(
         data_format,
         (data_format, command, output),
-        marks=[pytest.mark.postgres] if output == recorded.POSTGRESQL else [],
+        marks=list_marks(data_format, command, output),
         id=f"format_{data_format}-{command.name}-{output}",
     )
     for data_format in FORMATS

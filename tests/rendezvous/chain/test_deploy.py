@@ -15,6 +15,7 @@ import pytest
 from eth_account import Account
 
 from harness.ledger import World
+from harness.patience import TEST_TIMEOUT_S
 from harness.services.hardhat import ETHER, Hardhat
 from harness.sites import ReceivedRequest, open_site, reply
 from rendezvous.apps.table import APPLICATIONS
@@ -58,7 +59,7 @@ class Operator:
 
 def rpc_call(url: str, method: str, *params: Any) -> Any:
     body = {"jsonrpc": "2.0", "id": 1, "method": method, "params": params}
-    return httpx.post(url, json=body, timeout=10).json()["result"]
+    return httpx.post(url, json=body, timeout=TEST_TIMEOUT_S).json()["result"]
 
 
 @pytest.fixture
@@ -263,7 +264,7 @@ def test_contract_is_deployed_on_a_proof_of_authority_chain(operator: Operator) 
             block["extraData"] = "0x" + "00" * 97
         return reply(json.dumps(response).encode(), 200, {"Connection": "close"})
 
-    with httpx.Client(timeout=10) as node, open_site({"/": forward}) as proxy:
+    with httpx.Client(timeout=TEST_TIMEOUT_S) as node, open_site({"/": forward}) as proxy:
         proxied = attrs.evolve(operator, url=proxy.url)
         assert proxied.deploy("--yes") == 0
         assert proxied.show() == 0
