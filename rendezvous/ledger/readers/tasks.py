@@ -97,7 +97,7 @@ class TaskReader(RepairedResultReader):
         ids = [row.id for row in self._database.rows(sql, tasks=list(tasks), owner=owner)]
         return self._task_views(ids, now=None) if ids else []
 
-    def finished_tasks(self, job: JobId, cursor: str | None, limit: int) -> Page:
+    def finished_tasks(self, job: JobId, cursor: str | None, limit: int, status: Status | None = None) -> Page:
         """Return the finished tasks among the next ``limit`` tasks of a job, with the same cursor as ``tasks``.
 
         Raises:
@@ -111,15 +111,17 @@ class TaskReader(RepairedResultReader):
                         AS report,
                     CASE WHEN status = 'failed' THEN (SELECT address FROM workers WHERE n = worker) END AS address
                 FROM tasks
-                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit
+                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
+                    AND (status = :status OR :status IS NULL) ORDER BY seq LIMIT :limit
             ) page
             UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, NULL, NULL, record FROM (
                 SELECT seq, job, id, status, record FROM archive
-                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after ORDER BY seq LIMIT :limit) archived
+                WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
+                    AND (status = :status OR :status IS NULL) ORDER BY seq LIMIT :limit) archived
             ORDER BY seq LIMIT :limit
         """
         limit, after = min(limit, MAX_PAGE_SIZE), 0 if cursor is None else parse_cursor(cursor, 2)[1]
-        rows = self._database.rows(sql, job=job, after=after, limit=limit + 1)
+        rows = self._database.rows(sql, job=job, after=after, limit=limit + 1, status=status and status.value)
         finished = (
             row if row.record is None else unpack(row.record)[0] for row in rows[:limit] if row.status in TERMINAL
         )

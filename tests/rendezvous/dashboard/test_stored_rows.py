@@ -13,6 +13,7 @@ import pytest
 
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.api import stored_results
 from rendezvous.dashboard.stored_rows import RowCursor, read_rows, write_rows
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.ipfs.cid import raw_cid
@@ -57,6 +58,21 @@ async def test_pagination_returns_each_row_once(tmp_path: Path) -> None:
                 break
 
     assert names == [f"=row {name}" for name in ("0.0", "0.1", "2.0", "2.1", "2.2", "2.3", "2.4", "3.0")]
+
+
+async def test_large_results_are_read_in_separate_batches(tmp_path: Path) -> None:
+    sizes = [1, stored_results.BATCH_BYTES, 2, 3]
+    async with running_api(tmp_path) as stage:
+        alice, worker = await stage.requester("alice"), await stage.worker("bob")
+        tasks = [{"kind": "noop", "urls": [f"http://h{size}.example/"]} for size in sizes]
+        job = (await alice.post("/v1/tasks", {"tasks": tasks})).data["job"]
+        for size in sizes:
+            half = "x" * (size // 2)
+            await complete_task(stage, worker, {"text": half}, {"text": half})
+        results = stored_results.read_results(stage.server.ledger, stage.server.store, job)
+        batches = [[len(result.records[0]["text"]) for result in batch] async for batch in results]
+
+    assert batches == [[0, stored_results.BATCH_BYTES // 2], [1, 1]]
 
 
 async def test_lost_result_is_reported_with_remaining_rows(tmp_path: Path) -> None:
