@@ -19,7 +19,7 @@ from weakref import WeakValueDictionary
 
 from swarm.client.address import split_key_id
 from swarm.client.connection import Connection
-from swarm.client.content import ContentReader, Page, measure_result, prefetch, split_results
+from swarm.client.content import ROWS_BATCH_SIZE, ContentReader, Page, measure_result, prefetch, split_results
 from swarm.client.failover import Failover
 from swarm.client.following import WAIT_S, Follower
 from swarm.client.job_polling import poll_job
@@ -560,7 +560,8 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._sleep(delay_s)
 
     def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
-        return prefetch(self._list_results(job), self._reader.read_results, closed=self._closed)
+        views = self._list_results(job)
+        return prefetch(views, self._reader.read_results, batch_size=ROWS_BATCH_SIZE, closed=self._closed)
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

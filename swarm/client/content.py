@@ -26,8 +26,9 @@ from swarm.model import DISCARDED, Cid, TaskId
 from swarm.system.net.interruption import Interruption, ThreadGroup, get_thread_interruption
 from swarm.wire import MAX_CONTENTS_PER_CALL, ResultView, encode
 
-#: Results per prefetched batch.
+#: Results per prefetched batch, with their pages and without. Each batch costs two requests, however small it is.
 BATCH_SIZE: Final = 25
+ROWS_BATCH_SIZE: Final = 100
 #: The root serves a batch in milliseconds, so concurrency mainly hides network latency.
 CONCURRENT_REQUESTS: Final = 8
 #: A batch of blocks, results or pages ends at this size, and no more than ``PREFETCH_BYTES`` of pages are read ahead.
@@ -243,6 +244,7 @@ def prefetch(
     read: Callable[[Sequence[Item]], T],
     measure: Callable[[Item], int] = lambda _: 0,
     *,
+    batch_size: int = BATCH_SIZE,
     closed: Interruption | None = None,
 ) -> Iterator[T]:
     """Yield ``read(batch)`` for each batch in order, while threads read the following batches.
@@ -256,7 +258,7 @@ def prefetch(
         get_thread_interruption().calling(threads.stop),
     ):
         pending: deque[tuple[Future[T], int]] = deque()
-        for batch in _batches(views, BATCH_SIZE, measure):
+        for batch in _batches(views, batch_size, measure):
             pending.append((threads.submit(partial(read, batch), "prefetch"), sum(map(measure, batch))))
             while len(pending) >= CONCURRENT_REQUESTS or sum(size for _, size in pending) > PREFETCH_BYTES:
                 yield pending.popleft()[0].result()
