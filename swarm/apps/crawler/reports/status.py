@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
 from swarm.apps.crawler.links.patterns import FEW_PAGES
 from swarm.apps.crawler.links.skips import HEURISTIC_SKIPS, PAGINATION_ENDS, PAGINATION_GAPS, Skip, explain_with_markup
 from swarm.apps.crawler.reports import catalog
-from swarm.apps.crawler.reports.navigation import Navigation
-from swarm.apps.crawler.reports.siblings import SiblingIndex
 from swarm.client.jobs.remedies import build_remedy
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import TERMINAL, Status
 from swarm.system.text.counts import number_of
 from swarm.system.text.durations import format_time
 from swarm.wire import CrawlRules, CrawlView, JobView
+
+if TYPE_CHECKING:  # they import the parsers, which would delay swarm ls
+    from swarm.apps.crawler.reports.navigation import Navigation
+    from swarm.apps.crawler.reports.siblings import SiblingIndex
 
 DEFAULT_MAX_PAGES: Final = CrawlRules(start=()).max_pages
 
