@@ -26,7 +26,9 @@ from swarm.wire import JobView
 
 #: Clients commonly give up on a call after 60 seconds.
 MAX_WAIT_S: Final = 45
-POLL_INTERVAL_S: Final = 0.2
+#: The interval doubles between these limits, so that a page that arrives quickly is returned quickly.
+MIN_POLL_INTERVAL_S: Final = 0.01
+MAX_POLL_INTERVAL_S: Final = 0.2
 #: One above the default, so that a single page does not wait for a crawl of the same site.
 PAGE_PRIORITY: Final = 6
 #: The number of pages, and of jobs, that are kept for paging.
@@ -156,6 +158,7 @@ class Tools:
 async def _wait_for(get_job: Callable[[], JobView], wait_s: float, report: ReportProgress) -> JobView:
     """Return a job's status once it is done or the time is up."""
     deadline, reported = anyio.current_time() + wait_s, -1
+    interval_s = MIN_POLL_INTERVAL_S
     while True:
         job = await run_sync(get_job)
         if count_finished(job) > reported:  # the protocol requires progress to increase
@@ -163,7 +166,8 @@ async def _wait_for(get_job: Callable[[], JobView], wait_s: float, report: Repor
             await report(reported, job.total)
         if job.done or anyio.current_time() >= deadline:
             return job
-        await anyio.sleep(POLL_INTERVAL_S)
+        await anyio.sleep(interval_s)
+        interval_s = min(2 * interval_s, MAX_POLL_INTERVAL_S)
 
 
 def _read_markdown(result: Result | None) -> tuple[str, str]:
