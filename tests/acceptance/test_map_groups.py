@@ -138,12 +138,13 @@ def test_calls_after_slow_ones_are_sent_again_and_run_once(pool, functions, tmp_
     assert count_runs(tmp_path) == dict.fromkeys(actions, 1)
 
 
-def test_chunksize_sets_the_tasks_and_survives_detaching(client, functions):
+def test_chunksize_sets_the_tasks_and_survives_detaching(root, client, functions):
     pool = swarm.Pool(client=client)
     start(pool, functions.square, {5: "raise"}, calls=25, chunksize=10)
     job = pool.detach()
 
     assert attach(client, job) == [*SQUARES[:5], "executor_error", *SQUARES[6:25]]
+    assert "1 call failed within a group" in export(root, job)[0].stderr
     tasks = sorted(client.tasks(job=job), key=lambda task: task.meta["call"])
     assert [(task.meta["call"], task.spec["group"]["size"]) for task in tasks] == [(0, 10), (10, 10), (20, 5)]
     with swarm.Pool(client=client) as reader, pytest.raises(ConfigurationError, match="a group of 10 calls"):

@@ -32,6 +32,7 @@ from swarm.client.joins import ERROR
 from swarm.client.results import WARNING, describe_rendering, list_failed_calls
 from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
+from swarm.content.task_names import read_error
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.stored_text import read_error_reasons, read_excluded_workers, read_unchecked_pages, read_unverified_pages
@@ -164,7 +165,7 @@ class ReportBuilder:
         if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
             failures.append(PageFailure.read(result.subject, result.reason or result.status, result.detail))
         for call in list_failed_calls(result):
-            failures.append(PageFailure.read(call.subject, call.reason or call.status, call.detail))
+            self.count(catalog.FAILED_CALLS, f"{call.subject}: {': '.join(read_error(call.reason, call.detail))}")
         for page in result.manifest.outcomes if result.manifest else ():
             self._totals.is_start_skipped |= page.is_skipped
             if page.reason is not None:

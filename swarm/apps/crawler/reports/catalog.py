@@ -125,6 +125,12 @@ CALLS_WITH_GAPS: Final = _gap(
     "run the program again without the gap, or use `swarm results {job} --accept`",
     "call",
 )
+FAILED_CALLS: Final = _gap(
+    "failed_calls",
+    "{count} failed within a group",
+    "list them with `swarm results {job} --failed`, and run the program again",
+    "call",
+)
 UNCONFIRMED_CALLS: Final = _doubt(
     UNCONFIRMED,
     "{count} accepted without the spot check that was due",

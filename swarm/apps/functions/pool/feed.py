@@ -32,6 +32,9 @@ from swarm.model import Cid, Status, TaskId
 #: A map has this many tasks at the root, or ``_TASKS_PER_PROCESS`` for each process if that is more.
 MIN_TASKS: Final = 16
 _TASKS_PER_PROCESS: Final = 3
+#: Workers may take this long to install packages or load a model. The calls may be short, so few are sent meanwhile.
+_MAX_START_S: Final = 300.0
+_MAX_STARTING_TASKS: Final = 512
 _MAX_ARGUMENT_BYTES: Final = 250_000
 #: After this many checks, a pool that detaches replaces its running groups with single calls.
 _MAX_DETACHING_CHECKS: Final = 3
@@ -74,6 +77,7 @@ class Feed:
         self._stream: Final = stream
         self._on_finished: Final = on_finished
         self._pid: Final = os.getpid()
+        self._started_at: Final = time.monotonic()
         #: Guards the following attributes, and wakes the reader. The garbage collector may call ``abandon`` in any
         #: thread, so a lock of its own could deadlock with the dispatcher's.
         self._changed: Final = threading.Condition(dispatcher.lock)
@@ -165,7 +169,9 @@ class Feed:
         """Send more calls if they do not form groups, so that the root soon has all of them."""
         self._count_processes()
         with self._changed:
-            if self._last_size == 1 and self._waiting:
+            is_starting = not self._pace.call_s and time.monotonic() < self._started_at + _MAX_START_S
+            is_limited = is_starting and self._max_tasks >= _MAX_STARTING_TASKS
+            if self._last_size == 1 and self._waiting and not is_limited:
                 self._max_tasks *= 2
             self._send_waiting()
             if self._detaching_checks is None:
