@@ -107,6 +107,18 @@ def test_local_command_cannot_change_what_it_reads_and_notices_changes(caller):
     assert [(project / name).read_text() for name in ("data/a", "b")] == ["a", "b"]
 
 
+def test_a_forgotten_path_is_never_a_success(caller):
+    write_files(caller.directory, {"project/patterns": "x", "project/data/a": "a"})
+
+    named, hidden, target = (
+        each(caller, text, "x") for text in ("cat patterns {} | wc", "ls data | cat; :", "echo {} >out/a")
+    )
+
+    assert (named.returncode, "--read patterns" in named.stderr) == (2, True)
+    assert (hidden.returncode, "--read data" in hidden.stderr) == (4, True)
+    assert (target.returncode, "--files out" in target.stderr) == (2, True)
+
+
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     add_package(caller.directory / "tools", "shout", {"bin/shout": "#!/bin/sh\ntr a-z A-Z"})
     script = "#!/bin/sh\ntest -e $1.ready || exit 5\nshout"

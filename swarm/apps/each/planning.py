@@ -141,8 +141,20 @@ class Plan:
             name = expand(word.rpartition("=")[2], values)
             if os.path.isabs(name):
                 self._check_absolute(os.path.normpath(name))
-            elif ("." in name or "/" in name) and os.path.exists(name):
+            elif os.path.isfile(name) or (os.path.isdir(name) and ("." in name or "/" in name)):
                 self._check_relative(os.path.normpath(name), paths, is_replaceable)
+            elif word in self.template.targets and "mkdir" not in self.programs:
+                self._check_target(os.path.normpath(name), paths)
+
+    def _check_target(self, path: str, sent: Sequence[str]) -> None:
+        directory = os.path.dirname(path)
+        is_parent = any(find_root(one, [directory]) for one in (*sent, *self._roots))
+        if directory and "$" not in path and not (is_parent or find_root(directory, sent) or self._is_output(path)):
+            hint = f"to save what it writes there, add --files {quote(directory)}"
+            raise GapError(f"the command writes {quote(path)}, but does not get that directory", hint=hint)
+
+    def _is_output(self, path: str) -> bool:
+        return "." in self._roots or find_root(path, self._roots) is not None
 
     def _check_absolute(self, path: str) -> None:
         is_provided = self.is_local or find_root(path, [*_SYSTEM_DIRECTORIES, *self.installed.mounts])
@@ -155,7 +167,7 @@ class Plan:
         if path == "." or is_parent or find_root(path, sent):
             return
         remedy = "to write it, name its directory with --files"
-        if "." in self._roots or find_root(path, self._roots):
+        if self._is_output(path):
             if os.path.isdir(path) or is_replaceable(path):
                 return
             remedy = "to replace it, add --overwrite"
@@ -199,7 +211,7 @@ class Plan:
         """Return the existing directories of outputs that a command names, or in which it names a file."""
         paths = {os.path.normpath(word.rpartition("=")[2]) for word in words} if self._roots else set()
         found = (one for path in paths for one in (path, os.path.dirname(path)) if os.path.isdir(one))
-        inside = (one for one in found if "." in self._roots or find_root(one, self._roots))
+        inside = (one for one in found if self._is_output(one))
         return sorted({one for one in inside if not find_root(one, ["", "..", *self.common])})
 
     def _describe_source(self, path: str) -> Source:

@@ -176,8 +176,8 @@ def _run_script(command: Command, directory: str, top: str) -> bytes:
         code = subprocess.call(
             arguments, cwd=directory, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=error_output
         )
-        error_output.seek(max(0, error_output.seek(0, os.SEEK_END) - _MAX_ERROR_BYTES))
-        errors = error_output.read()
+        start = error_output.seek(max(0, error_output.seek(0, os.SEEK_END) - _MAX_ERROR_BYTES))
+        errors = (b"[...]" if start else b"") + error_output.read()
     text = errors.decode(errors="replace").rstrip()
     if code == _NOT_FOUND and text.endswith("not found"):
         raise MissingProgram(": ".join(text.rpartition("\n")[2].split(": ")[-2:]))

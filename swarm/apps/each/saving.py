@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import filecmp
 import os
+import re
 import stat
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,12 +12,14 @@ from typing import Final
 
 from swarm.apps.each.journal import Journal
 from swarm.apps.each.running import Command, Content, check_output
+from swarm.content.layout import find_root
 from swarm.content.serialization.files import File
 from swarm.errors import MalformedInput
 from swarm.ipfs.file_archive import is_valid_path
 from swarm.system.text.shell import quote
 
 _EXECUTABLE: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
+_MISSING_PATH: Final = re.compile(rb"([\w./+-]{1,200})(?:'|\xe2\x80\x99)?: No such file")
 
 
 class OutputRefused(Exception):
@@ -34,9 +37,11 @@ def save_outcome(journal: Journal, command: Command, task: str, outcome: object,
         overwrites: Replace files that the same input has not produced. Inputs are never replaced.
 
     Raises:
-        OutputRefused: The outcome is invalid, or one of its files would replace something.
+        OutputRefused: The outcome is invalid, has a gap, or has a file that would replace something.
     """
     output, errors, files = _read_outcome(outcome)
+    if not command.accepts_gaps and (missed := _find_missed_path(command, errors, journal.directory)):
+        raise OutputRefused(f"it went on without {quote(missed)}; add --read {quote(missed)}, or --accept-gaps")
     try:
         with ExitStack() as cleanup:
             moves = []
@@ -72,6 +77,16 @@ def _read_outcome(outcome: object) -> tuple[Content, bytes, dict[str, tuple[Cont
                 raise invalid
             return output, errors, files
     raise invalid
+
+
+def _find_missed_path(command: Command, errors: bytes, directory: Path) -> str | None:
+    """Return a path of the user's that a command's error output reports as missing."""
+    roots = list(map(os.fsdecode, command.roots))
+    for path in map(os.fsdecode, _MISSING_PATH.findall(errors)):
+        is_output = "." in roots or find_root(os.path.normpath(path), roots)
+        if not (os.path.isabs(path) or is_output) and os.path.exists(directory / path):
+            return path
+    return None
 
 
 def _check_place(journal: Journal, command: Command, path: str) -> None:

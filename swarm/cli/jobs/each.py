@@ -96,6 +96,8 @@ def each(**options: Any) -> int:
     """
     from swarm.cli.jobs.each_run import run_each
 
+    if options["inputs"][:1] == (":::",):
+        raise ConfigurationError("swarm each needs no :::", hint="list the inputs directly after the command")
     if ":::" in options["inputs"] or (options["command"].isalnum() and "{}" in options["inputs"]):
         raise ConfigurationError("the command must be one argument, followed by the inputs", hint=_QUOTING_HINT)
     given = [option for option in _JOB_OPTIONS if is_set(option, options[option.name])]

@@ -71,12 +71,12 @@ def run_each(options: Mapping[str, Any], job_options: JobOptions) -> int:
                 if options["detach"]:
                     return _detach(job, journal, total - skipped)
                 printer.job = None if plan.is_local else shorten_id(job.id)
-                with _show_progress(total, skipped) as advance:
+                with _explain_interruption(), _show_progress(total, skipped) as advance:
                     for command, outcome in job.run(journal.list_waiting()):
                         printer.save(command, outcome, overwrites=options["overwrite"])
                         printer.print_ended()
                         advance()
-        return ExitCode.OK if options["detach"] else printer.finish("To run only those again, repeat this command.")
+        return ExitCode.OK if options["detach"] else printer.finish("If you repeat this command, only those run again.")
 
 
 def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> int:
@@ -95,6 +95,10 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
             journal.record_end(waiting, "the job has ended without its result", b"")
         journal.forget_detached(job)
         code = printer.finish(f"To run those again: swarm retry {shorten_id(job)}")
+        total, _, failed = journal.count()
+        print_notice(
+            f"The outputs of {number_of(total - failed, 'command', grouped=True)} are in {quote(str(directory))}"
+        )
         if (view := client.job(job)).is_open or view.is_interrupted:
             print_warning("the job may lack some inputs, because swarm each was interrupted")
             return ExitCode.INCOMPLETE
@@ -219,6 +223,15 @@ def _print_plan(plan: Plan, journal: Journal) -> None:
         click.echo(notice, err=True)
     if own_programs := [name for name, path in plan.programs.items() if not plan.installed.covers(path or name)]:
         print_notice(f"Workers must have their own: {', '.join(own_programs)}")
+
+
+@contextmanager
+def _explain_interruption() -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        print_notice("Cancelling the unfinished commands. To run them, repeat this command.")
+        raise
 
 
 @contextmanager

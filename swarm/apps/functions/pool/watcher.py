@@ -56,7 +56,7 @@ def warn_of_gas(client: Client, options: JobOptions) -> None:
     )
     option = "--settle channel" if options.interface == "command line" else 'settle="channel"'
     for warning in find_warnings(paid_job, client.account(), channel_option=option):
-        POOL_LOG.warning("%s", warning)
+        POOL_LOG.warning("%s", _format_notice(warning))
 
 
 class Watcher:
