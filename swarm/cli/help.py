@@ -23,6 +23,7 @@ COMMON_OPTIONS: Final = {
     "python": "--local --with-local --read --files --resume --dry-run --env --trust-results --label --trusted-only "
     "--reward --budget",
     "each": "--files --read -0 --dry-run --detach --force --overwrite --timeout --cores --label --reward --budget",
+    "results": "-o --format --table --no-ids --failed --changed --bodies --by-url --into --overwrite --follow --accept",
     "try": "-e --each --auto --example --markdown --jsonld --links --render --wait-for -H --cookie --format",
     "crawl": "-e --each --auto --markdown -o --next --detail --detail-extract --include --max-pages --render --rate",
     "submit": "-e --each --auto --markdown -o --url-column --render -H --rate --name --wait --detach",
