@@ -50,8 +50,6 @@ MAX_GROUP_SIZE: Final = 100_000
 #: Every call repeats its stamps, so larger ones are uploaded once.
 MAX_INLINE_STAMPS_BYTES: Final = 512
 
-#: The environment variable that names a call's checkpoint.
-CHECKPOINT_VARIABLE: Final = "SWARM_CHECKPOINT"
 
 _PLAIN_NAME: Final = re.compile(r"[a-z0-9_.]{1,37}")
 

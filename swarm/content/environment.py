@@ -35,6 +35,8 @@ UNKNOWN_PROGRAM: Final = "*"
 #: It tells the processes of a host which inherited variables they lack, as a list in JSON.
 DOUBTFUL_VARIABLE: Final = "SWARM_DOUBTFUL_VARIABLES"
 GPU_VARIABLE: Final = "CUDA_VISIBLE_DEVICES"
+#: The environment variable that names a call's checkpoint.
+CHECKPOINT_VARIABLE: Final = "SWARM_CHECKPOINT"
 #: Each of these libraries otherwise starts a thread for every core of the machine, in every process.
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",

@@ -21,7 +21,7 @@ from swarm.apps.functions.presence import Activity, Presence, get_activity
 from swarm.apps.functions.process import ChildDied, ChildProcess
 from swarm.apps.functions.resources import Machine, Reservations, describe_machine
 from swarm.apps.functions.watch import Limits, Watch
-from swarm.content.calls import CHECKPOINT_VARIABLE
+from swarm.content.environment import CHECKPOINT_VARIABLE
 from swarm.errors import ConfigurationError
 from swarm.executors.base import TaskDeferred, TaskFailed
 from swarm.model import JobId, Reason

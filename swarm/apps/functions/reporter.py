@@ -38,8 +38,8 @@ from swarm.apps.functions.wrappers import (
     watch_failures,
     watch_method,
 )
-from swarm.content.calls import CHECKPOINT_VARIABLE
 from swarm.content.environment import (
+    CHECKPOINT_VARIABLE,
     DOUBTFUL_VARIABLE,
     HOME,
     MAX_NAME_CHARS,

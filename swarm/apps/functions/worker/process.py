@@ -47,8 +47,8 @@ from swarm.apps.functions.worker.sandbox import (
     list_loader_variables,
     list_python_variables,
 )
-from swarm.content.calls import CHECKPOINT_VARIABLE, SentCode
-from swarm.content.environment import SYSTEM_PATH, TELEMETRY_VARIABLES
+from swarm.content.calls import SentCode
+from swarm.content.environment import CHECKPOINT_VARIABLE, SYSTEM_PATH, TELEMETRY_VARIABLES
 from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.content.locales import DEFAULT_LOCALE
