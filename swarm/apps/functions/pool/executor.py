@@ -236,14 +236,15 @@ class Pool(Executor):
             raise TypeError("buffersize must be an integer or None")
         if buffersize is not None and buffersize < 1:
             raise ValueError("buffersize must be None or greater than 0")
-        if operator.index(chunksize) < 1:
+        function, _, _ = unwrap_call(fn, (), {})
+        if operator.index(chunksize) < 1 and get_definition(function) is None:  # a task function accepts any
             raise ValueError("chunksize must be >= 1.")
         if chunksize > MAX_GROUP_SIZE and self._options.reward_wei:
             raise ValueError(f"chunksize can be at most {MAX_GROUP_SIZE:,} for paid calls")
-        title = getattr(unwrap_call(fn, (), {})[0], "__name__", "calls") if progress else None
+        title = getattr(function, "__name__", "calls") if progress else None
         deadline = None if timeout is None else time.monotonic() + timeout
         drafts = self._draft_all(fn, zip(*iterables, strict=False))
-        chunksize = min(chunksize, buffersize or chunksize, MAX_GROUP_SIZE)
+        chunksize = min(max(chunksize, 1), buffersize or MAX_GROUP_SIZE, MAX_GROUP_SIZE)
         mapping = Mapping(drafts, partial(self._open_feed, chunksize), deadline=deadline, title=title)
         return mapping.start(buffersize and buffersize - buffersize % chunksize)
 
