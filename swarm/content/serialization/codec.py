@@ -156,7 +156,7 @@ class Codec:
             size_bytes = len(data) - 1
         else:
             args, kwargs = _split_arguments(converted, values.keywords)
-            data = orjson.dumps([args, escape_dict(kwargs)])
+            data = bytes(memoryview(orjson.dumps([args, escape_dict(kwargs)])))  # the original reserves a kilobyte
             size_bytes = len(data)
         if size_bytes > max_bytes:
             raise TooLarge
