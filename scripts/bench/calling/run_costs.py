@@ -29,7 +29,7 @@ def main(system: str, counts: dict[str, int]) -> None:
         import ray
         from ray.util.multiprocessing import Pool
 
-        ray.init(num_cpus=CORES, include_dashboard=False, log_to_driver=False)
+        ray.init(address="local", num_cpus=CORES, include_dashboard=False, log_to_driver=False)
         with Pool(CORES) as pool:
             costs.run(lambda function, *columns: pool.starmap(function, list(zip(*columns, strict=True))), counts)
     else:

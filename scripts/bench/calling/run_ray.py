@@ -24,7 +24,7 @@ if __name__ == "__main__":
         cluster.add_node(num_cpus=cores)
         ray.init(address=cluster.address, log_to_driver=False)
     else:
-        ray.init(num_cpus=cores, include_dashboard=False, log_to_driver=False)
+        ray.init(address="local", num_cpus=cores, include_dashboard=False, log_to_driver=False)
     if sys.argv[1] == "values":
         values.run(lambda calls: ray.get([exchange.remote(*arguments) for arguments in calls]))
     else:
