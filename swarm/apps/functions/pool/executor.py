@@ -232,10 +232,7 @@ class Pool(Executor):
         """
         if any(isinstance(iterable, int) and not isinstance(iterable, Iterable) for iterable in iterables):
             raise TypeError(f"'int' object is not iterable, and chunksize must be given by name. {_OTHER_POOL_HINT}")
-        if buffersize is not None and not isinstance(buffersize, int):
-            raise TypeError("buffersize must be an integer or None")
-        if buffersize is not None and buffersize < 1:
-            raise ValueError("buffersize must be None or greater than 0")
+        _check_buffersize(buffersize)
         function, _, _ = unwrap_call(fn, (), {})
         if operator.index(chunksize) < 1 and get_definition(function) is None:  # a task function accepts any
             raise ValueError("chunksize must be >= 1.")
@@ -446,6 +443,13 @@ class Pool(Executor):
             if self._collector is None:
                 self._collector = Collector(swarm)
             return self._collector
+
+
+def _check_buffersize(buffersize: object) -> None:
+    if buffersize is not None and not isinstance(buffersize, int):
+        raise TypeError("buffersize must be an integer or None")
+    if buffersize is not None and buffersize < 1:
+        raise ValueError("buffersize must be None or greater than 0")
 
 
 def _reset_pools() -> None:
