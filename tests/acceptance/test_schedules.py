@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import signal
 
+import psutil
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
@@ -27,6 +28,9 @@ def test_scheduled_crawl_results_are_available_by_schedule_name(scene: Scene) ->
     follow = ("swarm", "results", "shop", "--follow", "-o", str(scene.directory / "shop-{date}.csv"))
     following = scene.start("follow", follow)
     table = until(lambda: next(scene.directory.glob("shop-20*.csv"), None), "the table", guard=[following])
+    # Python drops a KeyboardInterrupt that a finalizer raises, and so does msgspec while it inspects a type.
+    until(lambda: "returned HTTP 404" in following.log.read_text(), "the end of the report")
+    until(lambda: psutil.Process(following.pid).status() == psutil.STATUS_SLEEPING, "the wait for the next run")
     following.signal(signal.SIGINT)
     assert following.wait(TEST_TIMEOUT_S) == 130
 
