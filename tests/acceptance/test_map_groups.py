@@ -151,7 +151,7 @@ def test_chunksize_sets_the_tasks_and_survives_detaching(root, client, functions
         reader.get_future(tasks[0].id)
 
 
-def test_detaching_replaces_a_stuck_group_and_loses_no_call(client, functions, tmp_path):
+def test_detaching_replaces_a_stuck_group_and_loses_no_call(root, client, functions, tmp_path):
     pool = swarm.Pool(client=client)
     start(pool, functions.square, {200: "wait"}, tmp_path, calls=400)
     until(lambda: count_runs(tmp_path), "the call that waits")
@@ -159,6 +159,26 @@ def test_detaching_replaces_a_stuck_group_and_loses_no_call(client, functions, t
     (tmp_path / "go").touch()
 
     assert attach(client, job) == SQUARES[:400]
+    done, rows = export(root, job)
+    assert done.returncode == 0, done.stderr
+    assert sorted((row["call"], row["result"]) for row in rows) == list(enumerate(SQUARES[:400]))
+
+
+def test_retried_group_repeats_only_the_call_that_has_failed(root, client, functions, tmp_path):
+    actions = dict.fromkeys(range(200, 260), "flaky")
+    with swarm.Pool(client=client) as pool:
+        start(pool, functions.square, actions, tmp_path, calls=260)
+    failed = list(client.tasks(job=pool.job, status="failed"))
+    retried = [task.meta["call"] for task in failed]
+    assert any("group" in task.spec for task in failed)
+
+    run("swarm", "retry", pool.job, env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    until(lambda: client.job(pool.job).done, "the retries")
+
+    assert count_runs(tmp_path) == {number: 1 + (number in retried) for number in actions}
+    rows = sorted(export(root, pool.job, "--failed")[1], key=lambda row: row["call"])
+    assert [row["call"] for row in rows] == list(range(260))
+    assert [row["call"] for row in rows if "result" in row] == [*range(200), *sorted(retried)]
 
 
 def test_root_gets_all_calls_of_a_map_that_has_no_results(client, functions):

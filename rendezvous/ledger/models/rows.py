@@ -253,6 +253,7 @@ def task_body(row: TaskRow, body: str, *, signed: bool) -> TaskBody:
         meta=decoded.meta,
         max_run_s=row.max_run_s,
         attempt=row.attempts + 1,
+        is_replayed=row.funding_generation > 1,
         generation=row.funding_generation if signed else None,
         voucher_wei=row.reward_wei if row.offers_reward and row.on_channels else None,
         reward_wei=row.reward_wei if row.requirements.rules.uses_process else None,

@@ -46,6 +46,8 @@ class GroupRun:
     """The outcomes of a group's calls so far. An automatic group leaves any retry to its pool."""
 
     def __init__(self, group: Group, task: TaskBody, *, is_compared: bool) -> None:
+        if group.limit_s is not None and task.is_replayed:  # its pool has sent all but the first call again
+            group = msgspec.structs.replace(group, limit_s=0.0)
         self.attachments: Final[list[ContentRef]] = []
         self.timeout_s: Final = group.timeout_s
         self._group: Final = group

@@ -32,7 +32,7 @@ from swarm.client.joins import ERROR
 from swarm.client.results import WARNING, describe_rendering, list_failed_calls
 from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
-from swarm.content.task_names import read_error
+from swarm.content.task_names import read_call_number, read_error
 from swarm.errors import SwarmError
 from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
 from swarm.stored_text import read_error_reasons, read_excluded_workers, read_unchecked_pages, read_unverified_pages
@@ -65,6 +65,8 @@ class _Totals:
     #: Tasks that failed, were cancelled or opted out.
     failures: int = 0
     gaps: int = 0
+    #: Cancelled tasks whose calls a pool has sent again.
+    replaced: int = 0
     has_opt_outs: bool = False
     is_start_skipped: bool = False
     #: An interrupted export had written some results, so they came without their content.
@@ -72,7 +74,9 @@ class _Totals:
 
 
 class ReportBuilder:
-    """A collector of findings. Pass it every result of a job, in any order, and then call ``finish``.
+    """A collector of findings. Pass it every result of a job, and then call ``finish``.
+
+    Their order matters only if a task or a call has several results. The last one counts.
 
     Args:
         job: The job's status before its results are read.
@@ -84,6 +88,8 @@ class ReportBuilder:
         self.job = job
         self._is_snapshot = is_snapshot
         self._spec = spec
+        #: The spec of the job's first task, once ``finish`` has read it.
+        self.first_spec: Mapping[str, Any] = {}
         self._counts: dict[FindingType, tuple[int, str]] = {}
         self._totals = _Totals()
         self._failures = FailureLog(job)
@@ -102,6 +108,10 @@ class ReportBuilder:
     @cached_property
     def _seen(self) -> DiskSet[Any]:
         """The names of files, and the digests of joined rows."""
+        return DiskSet()
+
+    @cached_property
+    def _cancelled_calls(self) -> DiskSet[int]:
         return DiskSet()
 
     def count(self, kind: FindingType, example: str = "", count: int = 1) -> None:
@@ -160,7 +170,12 @@ class ReportBuilder:
             self.count(catalog.UNVERIFIED_PAGES, f"a page of worker {worker}", count)
 
     def _add_failures(self, result: Result) -> None:
-        self._failures.withdraw(result.task)
+        """Count a result's failures, instead of those of an earlier result of the same task or call."""
+        key = result.task
+        if (number := read_call_number(result.urls, result.meta)) is not None:
+            key = result.subject
+            self._add_call(number, is_cancelled=result.status == Status.CANCELLED)
+        self._failures.withdraw(key)
         failures = []
         if result.status == Status.FAILED or result.reason == Reason.OPTED_OUT:
             failures.append(PageFailure.read(result.subject, result.reason or result.status, result.detail))
@@ -171,8 +186,15 @@ class ReportBuilder:
             if page.reason is not None:
                 failures.append(PageFailure.read(page.url or result.subject, page.reason, page.detail))
         for failure in failures:
-            self._failures.add(result.task, failure, is_requested=result.role in ("detail", "file"))
+            self._failures.add(key, failure, is_requested=result.role in ("detail", "file"))
             self._totals.gaps += 1
+
+    def _add_call(self, number: int, *, is_cancelled: bool) -> None:
+        if number in self._cancelled_calls:
+            self._cancelled_calls.discard(number)
+            self._totals.replaced += 1
+        if is_cancelled:
+            self._cancelled_calls.add(number)
 
     def _add_pages(self, result: Result, pages: Sequence[UrlOutcome]) -> None:
         if not result.urls:  # there is no page to check, and a task need not have rows
@@ -253,7 +275,8 @@ class ReportBuilder:
         """Return the report. ``imposed_max_pages`` is a page limit that the job's author could not raise."""
         self.refresh(client)
         first = next(iter(client.tasks(job=self.job.id)), None)
-        spec = self._spec or (first.spec if first else {})
+        self.first_spec = first.spec if first else {}
+        spec = self._spec or self.first_spec
         if self._totals.is_resumed:
             spec = self._find_written_values(client, spec)
         self.read_files(_download(client, self.list_files()))
@@ -340,8 +363,10 @@ class ReportBuilder:
         )
 
     def _list_status(self, imposed_max_pages: int) -> Iterator[JobFinding]:
+        cancelled = max(0, self.job.counts.get(Status.CANCELLED, 0) - self._totals.replaced)
+        job = replace(self.job, counts={**self.job.counts, Status.CANCELLED: cancelled})
         for finding in list_status_findings(
-            self.job, self._siblings, imposed_max_pages=imposed_max_pages, navigation=self.navigation
+            job, self._siblings, imposed_max_pages=imposed_max_pages, navigation=self.navigation
         ):
             # The root counts the same pages of a pagination, but lacks the site's message.
             if finding.code != Skip.PARTIAL_PAGE or catalog.PARTIAL_DATA not in self._counts:
