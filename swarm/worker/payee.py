@@ -118,6 +118,7 @@ class Payee:
 
     def _set_paying(self, is_paying: bool) -> None:
         """Stop or resume requesting tasks, depending on the vouchers. A stop is normal until they are overdue."""
+        self._machine.throttle.unpaid_since = None if is_paying else self._clock()
         if is_paying:
             self._machine.throttle.resume(HOLD_UNPAID)
         else:

@@ -34,6 +34,7 @@ class Throttle:
         paused: the operator's reason for pausing the swarm.
         retry_at: the end of a delay that the root requested.
         voucher_stall: the reason to decline only the tasks that are paid with vouchers.
+        unpaid_since: the time at which the worker stopped to wait for a voucher.
     """
 
     _handshake: Handshake
@@ -42,6 +43,7 @@ class Throttle:
     paused: str | None = None
     retry_at: float | None = None
     voucher_stall: Stall | None = None
+    unpaid_since: float | None = None
     #: Other local reasons, such as a full disk, with their expiry times.
     _holds: dict[str, float] = attrs.field(factory=dict)
     #: The explanations of the holds that the root should know about, with their start and expiry times.

@@ -19,6 +19,9 @@ from swarm.worker.leasing.throttle import Throttle
 
 #: The heartbeat: the longest interval between polls.
 HEARTBEAT_S: Final = 10.0
+#: Only a poll brings a voucher. A worker that waits for one polls after this share of its wait, or this long at least.
+VOUCHER_POLL_FRACTION: Final = 0.05
+MIN_VOUCHER_POLL_S: Final = 1.0
 #: Roots publish at least every 10 s. Gossip counts as down after three missed messages.
 GOSSIP_TIMEOUT_S: Final = 30.0
 
@@ -79,7 +82,7 @@ class PollTimer:
         if batch_wait_s := self._claims.batch_wait_s(now):
             return batch_wait_s
         due_times = [
-            self._polls.sent_at + HEARTBEAT_S,
+            self._polls.sent_at + self._choose_interval_s(),
             self._leases.reports.next_due_at,
             self._leases.next_renewal_at,
             self._update_at,
@@ -103,6 +106,12 @@ class PollTimer:
         ):
             due_times.append(throttled_until)
         return max(0.0, min(due_times) - now)
+
+    def _choose_interval_s(self) -> float:
+        if self._throttle.unpaid_since is None:
+            return HEARTBEAT_S
+        waited_s = self._polls.sent_at - self._throttle.unpaid_since
+        return min(HEARTBEAT_S, max(MIN_VOUCHER_POLL_S, VOUCHER_POLL_FRACTION * waited_s))
 
     def record_sent(self) -> None:
         self._update_at = self._catch_up_at = math.inf

@@ -181,6 +181,17 @@ def test_idle_worker_polls_every_ten_seconds(alice: Harness) -> None:
     assert (request.n, request.hello) == (2, None)
 
 
+@pytest.mark.parametrize(("waited_s", "interval_s"), [(0, 1), (60, 3), (1200, HEARTBEAT_S)])
+def test_worker_that_waits_for_a_voucher_polls_more_often(alice: Harness, waited_s: float, interval_s: float) -> None:
+    alice.exchange()
+    alice.machine.throttle.hold("unpaid")
+    alice.machine.throttle.unpaid_since = alice.now - waited_s
+
+    assert alice.machine.timer.wait_s(alice.now) == pytest.approx(interval_s)
+    alice.advance(interval_s)
+    assert alice.next_poll().want == 0
+
+
 def test_offer_triggers_poll_that_also_requests_other_tasks(alice: Harness) -> None:
     alice.exchange()
     alice.machine.timer.announced(announcement(1), alice.now)
