@@ -72,6 +72,7 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
         "existing": "echo x > out/mine",
         "own": "echo >> own",
         "stray": "echo x > stray.txt",
+        "above": "echo x > ../above.txt",
         "link": "ln -s /etc/hostname out/link",
         "slow": "sleep 1000",
     }
@@ -87,6 +88,7 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
         "needs --overwrite",
         "is an input",
         "needs --files .",
+        "outside the working directory",
         "not a regular",
         "--timeout",
     ):
@@ -139,6 +141,7 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     second = caller.run(SWARM, "results", job, "--into", "saved")
 
     assert f"swarm results {job} --into ." in again.stderr
+    assert f"{job} --into ." in caller.run(SWARM, "results", job).stderr
     assert (first.returncode, first.stdout, states) == (4, "1\n", ["completed", "failed"]), first.stderr
     assert "failed: b.txt: exit code 5" in first.stderr
     assert (second.returncode, second.stdout) == (0, "1\n2\n"), second.stderr

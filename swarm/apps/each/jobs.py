@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 import msgspec
 
+from swarm.apps.each import FUNCTION_NAME
 from swarm.apps.each.journal import get_cache_directory
 from swarm.apps.each.planning import Plan
 from swarm.apps.each.running import Command, CommandFailed, MissingProgram, Source, copy_content
@@ -48,8 +49,6 @@ from swarm.system.text import shell
 if TYPE_CHECKING:
     from swarm.client.client import Client
 
-#: The name of the calls, by which their job is recognised.
-FUNCTION_NAME: Final = "swarm.each"
 #: The cause of a failure whose error output names the program.
 MISSING_PROGRAM: Final = "a program is missing"
 _GAP_REMEDY: Final = "If that cannot change the results, use --accept-gaps."

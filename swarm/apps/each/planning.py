@@ -71,6 +71,9 @@ class Plan:
         own = [os.path.normpath(name) for name in template.programs if "/" in name and _is_own_file(name)]
         self.common: Final = _select_outermost([*self._read, *own])
         self.programs: Final = _find_programs(template)
+        # The shell need not fork for a single program. A built-in command is not among the programs.
+        is_single = set(template.text).isdisjoint(";&|()\n") and template.text.split()[0] in self.programs
+        self._prefix: Final = "exec " if is_single else ""
         scripts = " ".join([template.text, *map(read_script, self.common)])
         names = {*_NAME.findall(scripts), *self.programs}
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
@@ -110,7 +113,7 @@ class Plan:
             argument=os.fsencode(argument),
             slot=_digest([self.template.text, argument, values, is_known(argument) and number]),
             version=_digest([self._version, *_list_stamps([*own, *named])]),
-            script=os.fsencode(self.template.build_script(values, is_path=is_path)),
+            script=os.fsencode(self._prefix + self.template.build_script(values, is_path=is_path)),
             variables={os.fsencode(name): os.fsencode(value) for name, value in variables.items()},
             roots=tuple(map(os.fsencode, self._roots)),
             directories=tuple(map(os.fsencode, self._list_directories(words))),

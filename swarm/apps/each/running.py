@@ -93,10 +93,13 @@ def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
         depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
         directory = os.path.join(top, "files", *["work"] * depth)
         _prepare_files(command, uploads, directory)
-        before = dict(_list_files(f"{top}/files"))
-        errors = _run_script(command, directory, top)
+        before = dict(_list_files(top))
+        output_path = f"{top}/output"
+        errors = _run_script(command, directory, output_path)
+        after = dict(_list_files(top))
+        after.pop(output_path, None)
         outputs = []
-        for file, stamp in sorted(set(_list_files(f"{top}/files")) - before.items()):
+        for file, stamp in sorted(after.items() - before.items()):
             path = os.path.relpath(file, directory)
             problem = check_output(path, list(map(os.fsdecode, command.roots)))
             if file in before:
@@ -107,7 +110,7 @@ def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
                 outputs.append((os.fsencode(path), _take_content(file), bool(stamp[0] & stat.S_IXUSR)))
             elif not command.accepts_gaps:
                 raise CommandFailed(f"cannot return {shell.quote(path)}: {problem}")
-        return _take_content(f"{top}/output"), b"" if command.is_compared else errors, outputs
+        return _take_content(output_path), b"" if command.is_compared else errors, outputs
 
 
 def check_output(path: str, roots: Sequence[str]) -> str | None:
@@ -164,7 +167,7 @@ def _list_files(directory: str) -> Iterator[tuple[str, tuple[int, int, int]]]:
             yield entry.path, (status.st_mode, status.st_size, status.st_mtime_ns)
 
 
-def _run_script(command: Command, directory: str, top: str) -> bytes:
+def _run_script(command: Command, directory: str, output_path: str) -> bytes:
     """Write a command's standard output to a file, and return the end of its error output."""
     path = os.pathsep.join((*command.search_path, os.environ.get("PATH", os.defpath)))
     variables = {**os.environb, b"PATH": os.fsencode(path), **command.variables}
@@ -172,7 +175,7 @@ def _run_script(command: Command, directory: str, top: str) -> bytes:
         if shutil.which(program, path=path) is None:
             raise MissingProgram(f"{program}: not found")
     arguments = [SHELL, "-c", os.fsdecode(command.script), "sh"]
-    with open(f"{top}/output", "wb") as output, open(f"{top}/errors", "w+b") as error_output:
+    with open(output_path, "wb") as output, tempfile.TemporaryFile() as error_output:
         code = subprocess.call(
             arguments, cwd=directory, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=error_output
         )

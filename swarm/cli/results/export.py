@@ -26,6 +26,7 @@ from swarm.apps.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Targe
 from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.builder import ReportBuilder
 from swarm.apps.crawler.reports.decisions import ExitCode, exit_code
+from swarm.apps.each import FUNCTION_NAME
 from swarm.cli.base import connect, expect_job, explain_not_found, job_argument, print_notice, print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.output import output_options, target_of, without_ids
@@ -239,6 +240,8 @@ def write_job(
             return exit_code(report, is_output_kept=True)
     report = builder.finish(client)
     _print_summary(client, report, name, lists_failures=failed)
+    if builder.first_spec.get("function") == FUNCTION_NAME and not is_archive(name):
+        print_notice(f"to save the commands' outputs, run: {shell.join(['swarm', 'results', name, '--into', '.'])}")
     code = exit_code(report)
     return ExitCode.OK if accept and code != ExitCode.UNAVAILABLE else code
 
