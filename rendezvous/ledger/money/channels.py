@@ -340,6 +340,10 @@ class Channels:
         # Otherwise, the tasks that a worker has left behind would each wait for a deposit.
         least = min(unclaimed, BASE_PREFUNDED_TASKS)
         available = max(least, unclaimed - stranded_wei // reward_wei)
+        # A small remainder beyond the workers' shares would need a deposit of its own at the end of the job.
+        uncovered = forecast.expected - working_wei // reward_wei
+        if share < uncovered <= share + share // REFILL_DIVISOR:
+            share = uncovered
         return target_for(recent_wei=self._sum_recent_wei(channel), live=min(share, available))
 
     def _sum_recent_wei(self, channel: ChannelRow) -> Wei:

@@ -2,7 +2,7 @@
 
 Each deposit costs gas and takes time to become final, but the root cannot reclaim locked funds for a day. Collateral
 therefore follows the worker's pace: it covers 100 minutes of work, and is topped up when 25 minutes remain. That leaves
-time for finality, which takes up to 19 minutes on Ethereum. It never exceeds the worker's share of its job.
+time for finality, which takes up to 19 minutes on Ethereum. It is limited by the worker's share of its job.
 """
 
 from __future__ import annotations

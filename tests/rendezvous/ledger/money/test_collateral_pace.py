@@ -86,6 +86,17 @@ def test_pace_in_one_job_does_not_lock_more_than_the_next_job_can_pay(world: Wor
     assert list_targets(world) == [100, 110]
 
 
+def test_unequal_workers_shares_leave_no_tasks_to_wait_for_another_deposit(world: World) -> None:
+    submit(world, 2_000)
+    start_earning(world)
+    start_earning(world, BOB)
+    earn(world, 62, BOB)
+    earn(world, 63)
+    earn(world, 100)
+    earn(world, 1, BOB)
+    assert list_targets(world) == [257, 257, 1_001, 999]
+
+
 def test_share_of_a_worker_that_has_left_is_not_funded_twice(world: World) -> None:
     submit(world, 1000, budget_wei=1000 * REWARD)
     start_earning(world)
