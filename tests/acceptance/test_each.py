@@ -72,7 +72,7 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
         "existing": "echo x > out/mine",
         "own": "echo >> own",
         "stray": "echo x > stray.txt",
-        "above": "echo x > ../above.txt",
+        "above": "echo x > ../output",
         "link": "ln -s /etc/hostname out/link",
         "slow": "sleep 1000",
     }
@@ -107,6 +107,20 @@ def test_local_command_cannot_change_what_it_reads_and_notices_changes(caller):
 
     assert (first.stdout, second.stdout) == ("ab1", "ab22"), first.stderr
     assert [(project / name).read_text() for name in ("data/a", "b")] == ["a", "b"]
+
+
+def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(caller):
+    write_files(caller.directory, {"project/year=2020/a": "a", "year=2021/c": "1"})
+    (caller.directory / "project/out/year=2020").mkdir(parents=True)
+    (caller.directory / "year=2021/broken").symlink_to("missing")
+    arguments = [f"grep -rh . {caller.directory}/year=2021 > out/{{}}", "year=2020/a", "--files", "out"]
+
+    first = each(caller, *arguments)
+    write_files(caller.directory, {"year=2021/c": "22"})
+    second = each(caller, *arguments)
+
+    assert (first.returncode, second.returncode) == (0, 0), first.stderr
+    assert (caller.directory / "project/out/year=2020/a").read_text() == "22\n"
 
 
 def test_a_forgotten_path_is_never_a_success(caller):

@@ -8,7 +8,9 @@ import re
 import shutil
 import stat
 import subprocess
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -83,6 +85,7 @@ class Plan:
             self._check_sent(scripts)
         used = [*self.common, *filter(None, self.programs.values())]
         used += sorted(f"{environment.prefix}/conda-meta" for environment in self.installed.environments)
+        self._digest_in_place: Final = lru_cache(lambda path: _digest([*_list_stamps([path])]))
         values = {name: os.environ.get(name) for name in (*_VARIABLE.findall(scripts), *variables)}
         self._version: Final = _digest([values, self._roots, accepts_gaps, is_compared, *_list_stamps(used)])
 
@@ -105,14 +108,14 @@ class Plan:
         own = [os.path.normpath(argument)] if is_path else []
         values = self.template.list_values(argument, number)
         paths = _select_outermost([*self.common, *own])
-        words = [expand(word, values) for word in (*self.template.arguments, *self.template.targets)]
-        named = [path for word in words if _is_users_file(path := word.rpartition("=")[2])]
+        words = [expand(word, values) for word in self.template.list_possible_paths()]
+        named = [self._digest_in_place(word) for word in words if _is_users_path(word)]
         variables = {VARIABLES[name]: value for name, value in values.items()} | self.variables
         return Command(
             number=number,
             argument=os.fsencode(argument),
             slot=_digest([self.template.text, argument, values, is_known(argument) and number]),
-            version=_digest([self._version, *_list_stamps([*own, *named])]),
+            version=_digest([self._version, *named, *_list_stamps(own)]),
             script=os.fsencode(self._prefix + self.template.build_script(values, is_path=is_path)),
             variables={os.fsencode(name): os.fsencode(value) for name, value in variables.items()},
             roots=tuple(map(os.fsencode, self._roots)),
@@ -138,10 +141,10 @@ class Plan:
         if self.accepts_gaps:
             return
         values = self.template.list_values(os.fsdecode(command.argument), command.number)
-        for word in (*self.template.arguments, *self.template.targets):
+        for word in self.template.list_possible_paths():
             if word in values:  # a part of the input's name may match a file by chance
                 continue
-            name = expand(word.rpartition("=")[2], values)
+            name = expand(word, values)
             if os.path.isabs(name):
                 self._check_absolute(os.path.normpath(name))
             elif os.path.isfile(name) or (os.path.isdir(name) and ("." in name or "/" in name)):
@@ -212,7 +215,7 @@ class Plan:
 
     def _list_directories(self, words: Iterable[str]) -> list[str]:
         """Return the existing directories of outputs that a command names, or in which it names a file."""
-        paths = {os.path.normpath(word.rpartition("=")[2]) for word in words} if self._roots else set()
+        paths = set(map(os.path.normpath, words)) if self._roots else set()
         found = (one for path in paths for one in (path, os.path.dirname(path)) if os.path.isdir(one))
         inside = (one for one in found if self._is_output(one))
         return sorted({one for one in inside if not find_root(one, ["", "..", *self.common])})
@@ -234,9 +237,14 @@ def _is_own_file(name: str) -> bool:
     return not os.path.isabs(name) and os.path.isfile(name)
 
 
-def _is_users_file(path: str) -> bool:
-    """Return whether a word is the absolute path of a file, which a command on this machine can read in place."""
-    return os.path.isabs(path) and os.path.isfile(path) and not find_root(path, ["/dev", "/proc", "/sys"])
+def _is_users_path(path: str) -> bool:
+    """Return whether a word is the absolute path of data that a command on this machine can read in place."""
+    if not os.path.isabs(path) or find_root(path, ["/dev", "/proc", "/sys"]):
+        return False
+    if os.path.isdir(path):
+        is_shared = _contains(path, ".") or _contains(path, tempfile.gettempdir())
+        return not (is_shared or find_root(path, _SYSTEM_DIRECTORIES))
+    return os.path.isfile(path)
 
 
 def _find_programs(template: Template) -> dict[str, str | None]:
@@ -269,7 +277,7 @@ def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
     for top in paths:
         below = (f"{parent}/{name}" for parent, _, names in os.walk(top, followlinks=True) for name in names)
         for path in sorted(below) if os.path.isdir(top) else [top]:
-            status = os.stat(path)
+            status = os.stat(path, follow_symlinks=os.path.exists(path))  # a link may be broken
             yield path, status.st_size, status.st_mtime_ns
 
 

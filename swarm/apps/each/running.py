@@ -94,7 +94,7 @@ def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
         directory = os.path.join(top, "files", *["work"] * depth)
         _prepare_files(command, uploads, directory)
         before = dict(_list_files(top))
-        output_path = f"{top}/output"
+        output_path = os.path.join(top, os.path.basename(top))  # no command writes to this random name
         errors = _run_script(command, directory, output_path)
         after = dict(_list_files(top))
         after.pop(output_path, None)

@@ -77,6 +77,11 @@ class Template:
         }
         return {placeholder: values[placeholder] for placeholder in self.placeholders}
 
+    def list_possible_paths(self) -> list[str]:
+        """Return the words that may name files, including the values of options such as ``--output=NAME``."""
+        values = [word.partition("=")[2] for word in self.arguments]
+        return [*self.arguments, *filter(None, values), *self.targets]
+
     def build_script(self, values: Mapping[str, str], *, is_path: bool) -> str:
         """Return the script that reads ``VARIABLES``. A path that would pass for an option gets ``./`` first."""
         script = ""
