@@ -231,8 +231,10 @@ CRAWL_KIND: Final = "crawl-page"
 DUPLICATE: Final = "duplicate"
 #: The task completed, but it was redirected to a URL that the crawl's rules reject. Its rows are omitted.
 OUT_OF_SCOPE: Final = "out_of_scope"
+#: The task completed, but its pool sent its calls again. Its rows are omitted. Only a client sets this reason.
+REPLACED: Final = "replaced"
 #: Completed tasks with these reasons yield no rows.
-DISCARDED: Final = frozenset({DUPLICATE, OUT_OF_SCOPE})
+DISCARDED: Final = frozenset({DUPLICATE, OUT_OF_SCOPE, REPLACED})
 #: The end of the year 9999, the latest time that ``datetime`` supports. A root can sign any number.
 MAX_TIMESTAMP: Final = 253_402_300_799
 

@@ -25,6 +25,7 @@ from swarm.client.following import WAIT_S, Follower
 from swarm.client.job_polling import poll_job
 from swarm.client.joins import join_batches
 from swarm.client.open_jobs import OpenJobCalls
+from swarm.client.replaced_calls import ReplacedCalls
 from swarm.client.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.client.schedules import ScheduleCalls
 from swarm.client.submissions import build_headers, common_fields, new_job_fields, split_tasks
@@ -481,7 +482,8 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         finished = self._create_follower(job).follow_in_batches(with_blocks=not known)
-        batches = (self._reader.read_results(views, known, received=blocks) for views, blocks in finished)
+        mark = ReplacedCalls(partial(self._list_results, job)).mark
+        batches = (self._reader.read_results([*map(mark, views)], known, received=blocks) for views, blocks in finished)
         yield from join_batches(split_results(batches))
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
@@ -560,7 +562,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._sleep(delay_s)
 
     def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
-        views = self._list_results(job)
+        views = map(ReplacedCalls(partial(self._list_results, job)).mark, self._list_results(job))
         return prefetch(views, self._reader.read_results, batch_size=ROWS_BATCH_SIZE, closed=self._closed)
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:

@@ -30,6 +30,12 @@ if __name__ == "__main__":
         import os, subprocess
         command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job]
         print(subprocess.run(command, stdout=subprocess.DEVNULL).returncode)
+    if "rows" in sys.argv:
+        import json, os, subprocess
+        command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job]
+        for options in ([], ["-o", "/dev/stdout"]):
+            lines = subprocess.run(command + options, capture_output=True, check=True).stdout.splitlines()
+            print(sorted((row["call"], row["result"]) for row in map(json.loads, lines)))
 """
 GAPS = str(["GapError"] * 3)
 LOOKUPS = """
@@ -160,8 +166,9 @@ def test_calls_that_fail_for_a_package_are_repeated_with_it(lab, tmp_path):
     install(lab.index, tmp_path, "sheetwriter")
     source = "import sheets\ndef f(): return sheets.save()"
     results = str(["1.0"] * 3)
-    assert run(lab, tmp_path, source, "attach") == (
-        f"{results}\n{results}",
+    rows = list(enumerate(["1.0"] * 3))
+    assert run(lab, tmp_path, source, "attach", "rows") == (
+        f"{results}\n{results}\n{rows}\n{rows}",
         "Repeating calls of job.f() with sheetwriter.\n",
     )
     assert run(lab, tmp_path, source) == (results, "")
@@ -177,7 +184,9 @@ def test_a_call_that_did_without_a_package_is_repeated_with_it(lab, tmp_path):
     plugin = {"theme-1.0.dist-info/entry_points.txt": "[lab.themes]\ndark = theme"}
     install(lab.index, tmp_path, "theme", extra_files=plugin)
     source = "from importlib.metadata import entry_points\ndef f(): return len(entry_points(group='lab.themes'))"
-    assert run(lab, tmp_path, source) == ("[1, 1, 1]", "Repeating calls of job.f() with theme.\n")
+    rows = list(enumerate([1, 1, 1]))
+    output, warnings = run(lab, tmp_path, source, "rows")
+    assert (output, warnings) == (f"[1, 1, 1]\n{rows}\n{rows}", "Repeating calls of job.f() with theme.\n")
     assert run(lab, tmp_path, source) == ("[1, 1, 1]", "")
 
 

@@ -34,7 +34,7 @@ from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.task_names import read_call_number, read_error
 from swarm.errors import SwarmError
-from swarm.model import DISCARDED, DUPLICATE, PURPOSES, UNCONFIRMED, Reason, Status
+from swarm.model import DISCARDED, DUPLICATE, PURPOSES, REPLACED, UNCONFIRMED, Reason, Status
 from swarm.stored_text import read_error_reasons, read_excluded_workers, read_unchecked_pages, read_unverified_pages
 from swarm.system.files.scratch import DiskSet
 from swarm.system.text.counts import number_of
@@ -137,6 +137,8 @@ class ReportBuilder:
         elif result.cid is None or result.reason == Reason.OPTED_OUT:
             totals.failures += 1
             totals.has_opt_outs |= result.reason == Reason.OPTED_OUT
+        elif result.reason == REPLACED:
+            self.count(catalog.REPLACED_RESULTS)
         elif result.reason in DISCARDED:
             self.count(catalog.DUPLICATES if result.reason == DUPLICATE else catalog.OUT_OF_SCOPE, url)
             # Its request may have affected other pages, as a cookie does.

@@ -276,6 +276,7 @@ ENDED_EARLY: Final = _doubt(
 DUPLICATES: Final = _note("duplicate", "{count} dropped", "override: `--disable-guard duplicates`", "duplicate page")
 EXCLUDED_WORKERS: Final = _note("excluded_worker", "{statement}", "ask its owner to check its network and limits")
 OUT_OF_SCOPE: Final = _note("out_of_scope", "{count} dropped: redirected to a URL that --scope or --exclude rejects")
+REPLACED_RESULTS: Final = _note("replaced", "{count} dropped: the pool sent the calls again", noun="earlier result")
 NOT_DOWNLOADED: Final = _note(
     "not_downloaded", "{count} not downloaded: the selectors cannot read the content type", noun="file"
 )
