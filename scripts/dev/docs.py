@@ -92,7 +92,7 @@ INTERNALS = {
     "CrawlRules": {"has_steps"},
     "TaskBody": {
         *("generation", "voucher_wei", "earlier", "cookies", "trusts_rows", "login_evidence", "login_agent"),
-        *("code_sender", "is_isolated", "arguments", "requester", "reward_wei", "job_cores"),
+        *("code_sender", "is_isolated", "arguments", "requester", "reward_wei", "job_cores", "is_replayed"),
     },
 }
 #: The classes that only the swarm creates, so their constructors are omitted.

@@ -206,8 +206,6 @@ class TaskBody(Response, frozen=True):
     meta: dict[str, Any] = {}
     max_run_s: Seconds = 300.0
     attempt: Count = 1
-    #: The task has been retried after it had failed, or was imported from another root.
-    is_replayed: bool = False
     #: Counts how often the task has been funded. A completion is signed for one generation.
     generation: Annotated[int, Meta(ge=1, le=MAX_INT)] | None = None
     #: The reward, if it is paid by voucher. The worker checks its voucher against this amount.
@@ -237,6 +235,8 @@ class TaskBody(Response, frozen=True):
     job_cores: int | None = None
     #: Only trusted workers may run the task, so its result must not be shared with peers.
     is_private: bool = False
+    #: The task has been retried after it had failed, or was imported from another root.
+    is_replayed: bool = False
 
     @property
     def url(self) -> str:
