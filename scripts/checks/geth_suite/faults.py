@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import shutil
 import time
+from http import HTTPStatus
 from typing import Final
 
 from harness.scene import RootApi, WaitTimeout, noop
@@ -164,7 +165,9 @@ def check_rollback(swarm: PaidSwarm, *, settle: str) -> None:
     time.sleep(FINAL_S)
     swarm.figures.append(f"the new worker did {swarm.count(job, 'accepted')} tasks again")
     first.start()
-    first.wait_listed()
+    swarm.wait_for(lambda: root.api.call("GET", "/v1/jobs").status == HTTPStatus.SERVICE_UNAVAILABLE, "the suspension")
+    swarm.operate("recovery", "confirm", "--yes")
+    swarm.wait_for(lambda: root.api.call("GET", "/v1/jobs").status == HTTPStatus.OK, "the confirmation")
     swarm.wait_for(lambda: swarm.count(job, "on_chain") == swarm.count(job, "accepted") == tasks, "the recovery")
     if settle == "channel":
         swarm.pay_out()
