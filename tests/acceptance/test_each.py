@@ -45,6 +45,18 @@ def test_odd_names_give_the_right_outputs_in_order(user):
     assert {name: gzip.decompress((project / f"{name}.gz").read_bytes()) for name in ODD_NAMES} == contents
 
 
+def test_a_directory_keeps_its_modes_and_times(user):
+    project = user.directory / "project"
+    write_files(project, {"data/a": "a", "data/below/caf\udce9": "b"})
+    for name, mode in {"data/a": 0o640, "data/below/caf\udce9": 0o444, "data/below": 0o750}.items():
+        (project / name).chmod(mode)
+        os.utime(project / name, (0, mode))
+
+    done = each(user, "stat -c '%a %Y' {}/a {}/below/* {}/below", "data")
+
+    assert done.stdout == f"640 {0o640}\n444 {0o444}\n750 {0o750}\n", done.stderr
+
+
 def test_a_repeated_run_has_only_what_has_failed_or_changed(user):
     project = user.directory / "project"
     write_files(project, {"in/a": "1\n", "in/b": "bad\n", "in/c": "3\n", "in/d": "4\n", "ref/unit": "kg\n"})
@@ -211,6 +223,7 @@ def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller,
         (["cat notes.txt {} | gzip > {}.gz", "1", "--files", "."], "--read notes.txt"),
         (["echo > {}.txt", "notes", "--files", "."], "add --overwrite"),
         (["ls", "."], "find -type f"),
+        (["./notes.txt", "1"], "chmod +x ./notes.txt"),
         (["echo > /tmp/{}.out", "1"], "use a relative path"),
         (["echo", "long " * 2000, "--detach"], "too long for --detach"),
         (["echo", "1", "--files", ".."], "within the working directory"),

@@ -20,7 +20,7 @@ import msgspec
 from swarm.apps.each import FUNCTION_NAME
 from swarm.apps.each.journal import get_cache_directory
 from swarm.apps.each.planning import Plan
-from swarm.apps.each.running import Command, CommandFailed, MissingProgram, Source, copy_content
+from swarm.apps.each.running import Command, CommandFailed, MissingProgram, Source, copy_content, encode_stamps
 from swarm.apps.functions.code.packing import collect_project
 from swarm.apps.functions.definitions import Definition
 from swarm.apps.functions.pool.bundles import read_environment
@@ -151,7 +151,12 @@ class Job:
         if path not in self._common and os.path.isfile(path) and os.path.getsize(path) <= _MAX_INLINE_BYTES:
             return msgspec.structs.replace(source, content=Path(path).read_bytes())
         uploads.append(self._common.get(path) or self._upload(path))
-        return msgspec.structs.replace(source, content=len(uploads) - 1)
+        source = msgspec.structs.replace(source, content=len(uploads) - 1)
+        if os.path.isdir(path) and not source.is_shared:
+            stamps = self._client.upload_input(self.id, encode_stamps(Path(path)))
+            uploads.append(InputFile(stamps.cid, stamps.size_bytes, "stamps"))
+            source = msgspec.structs.replace(source, stamps=len(uploads) - 1)
+        return source
 
     def _protect(self, path: str) -> Path:
         """Return a read-only copy of a path of ``--read``, so that no command can change the original."""

@@ -44,6 +44,8 @@ class Source(msgspec.Struct, frozen=True):
     #: It is one of the paths of ``--read``, which are linked instead of copied.
     is_shared: bool
     local_path: bytes = b""
+    #: The index of an upload with the ``encode_stamps`` of a directory, whose own upload has neither modes nor times.
+    stamps: int | None = None
 
 
 class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -143,8 +145,29 @@ def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) ->
                 target.symlink_to(stored)
                 continue
             copy_content(stored, target)  # programs such as gzip refuse links
-        target.chmod(source.mode | stat.S_IWUSR)
-        os.utime(target, ns=(source.modified_ns, source.modified_ns))
+        if source.stamps is not None:
+            stamps = msgspec.msgpack.decode(uploads[source.stamps].read_bytes(), type=dict[bytes, tuple[int, int]])
+            for name, member in _list_members(target):
+                _set_stamp(member, *stamps[name])
+        _set_stamp(target, source.mode | stat.S_IWUSR, source.modified_ns)
+
+
+def _set_stamp(path: Path, mode: int, modified_ns: int) -> None:
+    path.chmod(mode)
+    os.utime(path, ns=(modified_ns, modified_ns))
+
+
+def encode_stamps(directory: Path) -> bytes:
+    """Return the mode and the modification time of everything within a directory."""
+    statuses = {name: member.stat() for name, member in _list_members(directory)}
+    return msgspec.msgpack.encode({name: (one.st_mode & 0o777, one.st_mtime_ns) for name, one in statuses.items()})
+
+
+def _list_members(directory: Path) -> Iterator[tuple[bytes, Path]]:
+    """Yield the relative name and the path of everything within a directory, and follow all links."""
+    for parent, directories, files in os.walk(directory, topdown=False, followlinks=True):
+        for member in (Path(parent, name) for name in directories + files):
+            yield bytes(member.relative_to(directory)), member
 
 
 def copy_content(source: Path, target: Path) -> None:
@@ -155,6 +178,7 @@ def copy_content(source: Path, target: Path) -> None:
     target.mkdir(exist_ok=True)
     for child in source.iterdir():
         copy_content(child, target / child.name)
+    shutil.copystat(source, target)
 
 
 def _list_files(directory: str) -> Iterator[tuple[str, tuple[int, int, int]]]:

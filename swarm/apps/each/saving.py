@@ -113,9 +113,18 @@ def _check_replaceable(journal: Journal, command: Command, path: str, *, overwri
         return
     if journal.is_source(path):
         raise OutputRefused(f"cannot save {quote(path)}: it is an input")
+    if overwrites:
+        return
     writer = journal.find_writer(path)
-    if not (overwrites or (writer is not None and writer.is_intact and writer.argument == command.argument)):
+    if writer is None or not writer.is_intact or writer.argument != command.argument:
         raise OutputRefused(f"cannot save {quote(path)}: it exists, and replacing it needs --overwrite")
+    for source in command.sources:
+        current = journal.directory / os.fsdecode(source.path)
+        if current.exists() and current.stat().st_mtime_ns > source.modified_ns:
+            raise OutputRefused(
+                f"cannot save {quote(path)}: it may come from a newer {quote(os.fsdecode(source.path))}, "
+                "so replacing it needs --overwrite"
+            )
 
 
 def _write(content: Content, path: Path, *, is_executable: bool) -> None:

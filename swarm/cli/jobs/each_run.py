@@ -141,6 +141,9 @@ def _build_plan(options: Mapping[str, Any], job_options: JobOptions) -> Plan:
 
 
 def _check_programs(plan: Plan) -> None:
+    for name in plan.template.programs:
+        if "/" in name and os.path.isfile(name) and not os.access(name, os.X_OK):
+            raise ConfigurationError(f"{name} is not executable", hint=f"run: chmod +x {quote(name)}")
     for name in (name for name, path in plan.programs.items() if path is None):
         if plan.is_local or ("/" in name and not os.path.isabs(name)):
             hint = f"install it, or activate its conda environment; for a file here, write ./{os.path.basename(name)}"

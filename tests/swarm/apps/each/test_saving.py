@@ -25,7 +25,7 @@ def read_files(directory):
 
 
 def add(journal, number, *, root=b"out"):
-    source = Source(b"out/input", None, 0o644, 0, is_shared=False)
+    source = Source(b"out/input", None, 0o644, (journal.directory / "out/input").stat().st_mtime_ns, is_shared=False)
     fields = {"version": "1", "script": b"", "variables": {}, "roots": (root,), "sources": (source,)}
     command = Command(number=number, argument=b"in%d" % number, slot=f"slot{number}", **fields)
     journal.add(command, is_done=False)
@@ -94,6 +94,17 @@ def test_an_existing_file_is_replaced_only_with_overwrite(journal):
     save(journal, command, {b"out/mine": b"new"}, overwrites=True)
 
     assert (journal.directory / "out/mine").read_text() == "new"
+
+
+def test_an_old_job_does_not_replace_the_output_of_a_newer_input(journal):
+    old = add(journal, 1)
+    os.utime(journal.directory / "out/input", ns=(0, old.sources[0].modified_ns + 10**9))
+    save(journal, add(journal, 1), {b"out/own": b"new"})
+
+    with pytest.raises(OutputRefused, match="a newer out/input"):
+        save(journal, old, {b"out/own": b"old"})
+
+    assert (journal.directory / "out/own").read_text() == "new"
 
 
 def test_a_command_replaces_its_own_output_until_the_user_edits_that(journal):
