@@ -190,6 +190,37 @@ def test_a_call_that_did_without_a_package_is_repeated_with_it(lab, tmp_path):
     assert run(lab, tmp_path, source) == ("[1, 1, 1]", "")
 
 
+EXPORTED_MEANWHILE = """
+import os, subprocess, sys, swarm
+from importlib.metadata import entry_points
+
+def f(group):
+    return len(entry_points(group=group)) if group else 0
+
+if __name__ == "__main__":
+    with swarm.Pool() as pool:
+        pool.submit(f, "").result()
+        command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job, "-o", sys.argv[1]]
+        export = subprocess.Popen([*command, "--no-ids"], stderr=subprocess.PIPE, text=True)
+        next(line for line in export.stderr if "1 completed" in line)
+        pool.submit(f, "lab.icons").result()
+    export.communicate()
+    sys.exit(export.returncode)
+"""
+
+
+def test_a_file_that_is_exported_meanwhile_has_only_the_repeated_result(lab, tmp_path):
+    install(
+        lab.index, tmp_path, "icons", extra_files={"icons-1.0.dist-info/entry_points.txt": "[lab.icons]\na = icons"}
+    )
+    write_files(tmp_path, {"job.py": EXPORTED_MEANWHILE})
+
+    done = lab.run_program(tmp_path / "job.py", str(tmp_path / "rows.csv"))
+
+    assert (done.returncode, "Repeating calls" in done.stderr) == (0, True), done.stderr
+    assert (tmp_path / "rows.csv").read_text(encoding="utf-8-sig").split() == ["call,result", "0,0", "1,1"]
+
+
 def test_an_optional_package_that_workers_cannot_install_is_a_gap(lab, tmp_path):
     private = Index(tmp_path / "private")
     install(private, tmp_path, "inhouse")

@@ -151,12 +151,22 @@ def _write_job(
         load = partial(_with_documents, client, rows)
 
     def read_batches(known: Container[str]) -> Iterator[Iterable[tuple[Result, Sequence[Any]]]]:
+        if builder.job.is_open and target.format not in DATABASES:  # a file appears only at the end in any case
+            _wait_for_pool(client, job)
         return map(load, client.results_together(job, known=known))
 
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
     run = name_run(job, chosen)
     written = write_output(client, builder, target, read_batches, run=run, selection=selection, each=each, force=force)
     return written or 0
+
+
+def _wait_for_pool(client: Client, job: str) -> None:
+    """Wait for a job to finish unless it has pages, because a pool may still replace the result of a call."""
+    first = next(client.tasks(job=job), None)
+    if first is None or not first.urls:
+        for _ in client.watch(job):
+            pass
 
 
 def name_run(job: str, chosen: str) -> str:
