@@ -75,7 +75,7 @@ class Journal:
         for other in parent.iterdir():
             if has_expired(other, _KEPT_S):
                 delete_tree(other)
-        self._db: Final = sqlite3.connect(self._home / "journal.sqlite", _BUSY_TIMEOUT_S, isolation_level=None)
+        self._db: Final = sqlite3.connect(self._home / "journal.sqlite", timeout=_BUSY_TIMEOUT_S, isolation_level=None)
         self._db.executescript(_SCHEMA)
 
     def close(self) -> None:
