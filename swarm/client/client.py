@@ -482,7 +482,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         finished = self._create_follower(job).follow_in_batches(with_blocks=not known)
-        mark = ReplacedCalls(partial(self._list_results, job)).mark
+        mark = self._find_replaced_calls(job).mark
         batches = (self._reader.read_results([*map(mark, views)], known, received=blocks) for views, blocks in finished)
         yield from join_batches(split_results(batches))
 
@@ -562,8 +562,11 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._sleep(delay_s)
 
     def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
-        views = map(ReplacedCalls(partial(self._list_results, job)).mark, self._list_results(job))
+        views = map(self._find_replaced_calls(job).mark, self._list_results(job))
         return prefetch(views, self._reader.read_results, batch_size=ROWS_BATCH_SIZE, closed=self._closed)
+
+    def _find_replaced_calls(self, job: JobId) -> ReplacedCalls:
+        return ReplacedCalls(partial(self._list_results, job), partial(self.tasks, job=job))
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

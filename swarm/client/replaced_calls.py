@@ -8,16 +8,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarm.content.calls import is_call
 from swarm.content.task_names import read_call_number
 from swarm.model import REPLACED
 from swarm.system.files.scratch import DiskSet
-from swarm.wire import ResultView
+from swarm.wire import ResultView, TaskView
 
 
 class ReplacedCalls:
     """A filter for one pass over a job's results. It lists them once more if they are those of calls."""
 
-    def __init__(self, list_results: Callable[[], Iterable[ResultView]]) -> None:
+    def __init__(
+        self, list_results: Callable[[], Iterable[ResultView]], list_tasks: Callable[[], Iterable[TaskView]]
+    ) -> None:
+        self._list_tasks: Final = list_tasks
         self._list_results: Final = list_results
 
     def mark(self, view: ResultView) -> ResultView:
@@ -36,7 +40,9 @@ class ReplacedCalls:
             number = _read_completed_number(view)
             if number is not None and not numbers.insert(number):
                 positions[number] = view.position
-        return positions
+        # Tasks of other kinds may have a "call" in their metadata too.
+        first = next(iter(self._list_tasks()), None) if positions else None
+        return positions if first is not None and is_call(first.kind, has_urls=bool(first.urls)) else {}
 
 
 def _read_completed_number(view: ResultView) -> int | None:
