@@ -296,14 +296,14 @@ def test_local_calls_get_empty_checkpoints():
 
 
 @pytest.mark.sandbox
-def test_command_resumes_from_its_checkpoint(scene, tmp_path, monkeypatch):
+def test_command_resumes_from_its_checkpoint(scene, tmp_path):
     root = scene.root("--p2p", "off")
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
     alice = scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
     (tmp_path / "project").mkdir()
-    monkeypatch.chdir(tmp_path / "project")
+    swarm_each = ["env", f"--chdir={tmp_path}/project", f"XDG_CACHE_HOME={tmp_path}/cache", *command("swarm"), "each"]
     script = f"cd $SWARM_CHECKPOINT; cat starts || {{ echo {LINE.strip()} > starts; sleep 1000; }}; echo {{}}"
-    each = scene.start("each", [*command("swarm"), "each", "--checkpoint", "--away", "12h", script, "tea"])
+    each = scene.start("each", [*swarm_each, "--checkpoint", "--away", "12h", script, "tea"])
     until(lambda: list(alice.data.glob("checkpoints/*/files/starts")), "the command", guard=[each])
     until(lambda: next(alice.data.glob("checkpoints/*/files/starts")).read_text(), "its first line")
     alice.kill()
