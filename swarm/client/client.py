@@ -10,7 +10,7 @@ import random
 import time
 import uuid
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self
@@ -25,7 +25,7 @@ from swarm.client.following import WAIT_S, Follower
 from swarm.client.job_polling import poll_job
 from swarm.client.joins import join_batches
 from swarm.client.open_jobs import OpenJobCalls
-from swarm.client.replaced_calls import ReplacedCalls
+from swarm.client.replaced_calls import ReplacedCalls, is_replaceable
 from swarm.client.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.client.schedules import ScheduleCalls
 from swarm.client.submissions import build_headers, common_fields, new_job_fields, split_tasks
@@ -464,7 +464,9 @@ class Client(ScheduleCalls, OpenJobCalls):
             for batch in join_batches(split_results(self._prefetch_results(job))):
                 yield from batch
 
-    def results_together(self, job: JobId, *, known: Container[TaskId] = ()) -> Iterator[list[Result]]:
+    def results_together(
+        self, job: JobId, *, known: Container[TaskId] = (), final: bool = False
+    ) -> Iterator[list[Result]]:
         """Follow a job until it finishes, yielding its results in batches.
 
         A failed or cancelled task appears a second time if it completes later, for example after a retry.
@@ -472,6 +474,7 @@ class Client(ScheduleCalls, OpenJobCalls):
         Args:
             job: The job ID.
             known: Tasks whose content should not be downloaded. Their results have no manifest or records.
+            final: Hold back the results of sent code until the job finishes, because a pool may still replace them.
 
         Yields:
             The results that finished since the previous batch. While there are none, empty batches let the caller do
@@ -482,7 +485,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         finished = self._create_follower(job).follow_in_batches(with_blocks=not known)
-        mark = self._find_replaced_calls(job).mark
+        mark = self._create_marker(job, waits=final)
         batches = (self._reader.read_results([*map(mark, views)], known, received=blocks) for views, blocks in finished)
         yield from join_batches(split_results(batches))
 
@@ -562,11 +565,22 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._sleep(delay_s)
 
     def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
-        views = map(self._find_replaced_calls(job).mark, self._list_results(job))
+        views = map(self._create_marker(job, waits=False), self._list_results(job))
         return prefetch(views, self._reader.read_results, batch_size=ROWS_BATCH_SIZE, closed=self._closed)
 
-    def _find_replaced_calls(self, job: JobId) -> ReplacedCalls:
-        return ReplacedCalls(partial(self._list_results, job), partial(self.tasks, job=job))
+    def _create_marker(self, job: JobId, *, waits: bool) -> Callable[[ResultView], ResultView]:
+        """Return a function that marks replaced results. It lists the job's results when it first needs them."""
+
+        @cache
+        def find_replaced() -> ReplacedCalls:
+            if waits:
+                for _ in self.watch(job):
+                    pass
+            calls = ReplacedCalls()
+            calls.add(self._list_results(job))
+            return calls
+
+        return lambda view: find_replaced().mark(view) if is_replaceable(view) else view
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

@@ -40,6 +40,7 @@ class Result:
 
     Attributes:
         task: The task ID.
+        kind: The task's kind.
         urls: The task's URLs.
         status: The task's status.
         meta: The metadata submitted with the task.
@@ -65,6 +66,7 @@ class Result:
     """
 
     task: TaskId
+    kind: str = ""
     urls: tuple[str, ...]
     status: Status
     meta: dict[str, Any] = attrs.field(factory=dict)
@@ -150,6 +152,7 @@ def result_of(
     result = partial(
         Result,
         task=view.task,
+        kind=view.kind,
         urls=view.urls,
         status=Status(view.status),
         meta=view.meta,

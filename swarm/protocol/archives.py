@@ -52,7 +52,6 @@ class ArchivedTask(ResultView, frozen=True):
     status: Literal["completed", "failed", "cancelled"]
     finished_at: Annotated[float, Meta(ge=0, le=MAX_TIMESTAMP)] | None = None
     position: Count = 0
-    kind: str = ""
     #: The address of the worker whose result was accepted.
     worker: str | None = None
     spec: ArchivedSpec = ArchivedSpec()
@@ -95,7 +94,6 @@ def describe_task(view: TaskView) -> ArchivedTask:
         fields["detail"] = PROXY_FAILURE
     return ArchivedTask(
         **fields,
-        kind=view.kind,
         worker=view.assignee,
         spec=_select_spec(view.spec),
         has_credentials=uses_credentials(view),

@@ -312,6 +312,7 @@ class ResultView(Response, frozen=True):
     report: str | None = None
     #: The address of the worker that sent ``report``.
     reporter: str | None = None
+    kind: str = ""
 
 
 #: The value of the ``Prefer`` header that requests ``Completions.blocks``.

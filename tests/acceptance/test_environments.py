@@ -2,8 +2,10 @@
 
 import importlib
 import mimetypes
+import sqlite3
 import subprocess
 import textwrap
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -201,24 +203,29 @@ if __name__ == "__main__":
     with swarm.Pool() as pool:
         pool.submit(f, "").result()
         command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job, "-o", sys.argv[1]]
-        export = subprocess.Popen([*command, "--no-ids"], stderr=subprocess.PIPE, text=True)
+        export = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
         next(line for line in export.stderr if "1 completed" in line)
         pool.submit(f, "lab.icons").result()
     export.communicate()
+    print(pool.job)
     sys.exit(export.returncode)
 """
 
 
-def test_a_file_that_is_exported_meanwhile_has_only_the_repeated_result(lab, tmp_path):
+def test_a_table_that_is_exported_meanwhile_has_only_the_repeated_result(lab, tmp_path):
     install(
         lab.index, tmp_path, "icons", extra_files={"icons-1.0.dist-info/entry_points.txt": "[lab.icons]\na = icons"}
     )
     write_files(tmp_path, {"job.py": EXPORTED_MEANWHILE})
 
-    done = lab.run_program(tmp_path / "job.py", str(tmp_path / "rows.csv"))
+    done = lab.run_program(tmp_path / "job.py", str(tmp_path / "rows.sqlite"))
 
     assert (done.returncode, "Repeating calls" in done.stderr) == (0, True), done.stderr
-    assert (tmp_path / "rows.csv").read_text(encoding="utf-8-sig").split() == ["call,result", "0,0", "1,1"]
+    with closing(sqlite3.connect(tmp_path / "rows.sqlite")) as database:
+        assert database.execute("SELECT call, result FROM pages ORDER BY 1").fetchall() == [(0, 0), (1, 1)]
+    path = f"/v1/jobs/{done.stdout.strip()}/report"
+    findings = until(lambda: lab.root.api.call("GET", path).ok().get("findings"), "the root's report")
+    assert [finding["code"] for finding in findings] == ["replaced"]
 
 
 def test_an_optional_package_that_workers_cannot_install_is_a_gap(lab, tmp_path):

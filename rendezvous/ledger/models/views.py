@@ -89,6 +89,7 @@ def result_view(row: Any) -> ResultView:
         position=row.seq,
         report=report,
         reporter=worker,
+        kind=_cached_requirements(row.key).kind,
     )
 
 

@@ -47,7 +47,8 @@ class CompletionReader(Reader):
         sql = """
             SELECT events.id AS event, tasks.seq, tasks.id, status, result, tasks.reason, tasks.detail, finished_at,
                 body, report,
-                CASE WHEN status = 'failed' THEN (SELECT address FROM workers WHERE n = tasks.worker) END AS address
+                CASE WHEN status = 'failed' THEN (SELECT address FROM workers WHERE n = tasks.worker) END AS address,
+                (SELECT demands.key FROM lanes JOIN demands ON demands.n = demand WHERE lanes.n = tasks.lane) AS key
             FROM events JOIN tasks ON tasks.seq = events.seq JOIN task_bodies ON task_bodies.seq = tasks.seq
             WHERE events.id > :cursor AND events.id <= :through AND target IN ('completed', 'failed', 'cancelled')
                 AND tasks.last_event + 0 = events.id + 0 AND tasks.job + 0 = (SELECT n FROM jobs WHERE id = :job)

@@ -109,12 +109,13 @@ class TaskReader(RepairedResultReader):
                 SELECT seq, job, id, status, result, reason, detail, finished_at,
                     CASE WHEN status = 'failed' THEN (SELECT report FROM task_bodies WHERE seq = tasks.seq) END
                         AS report,
-                    CASE WHEN status = 'failed' THEN (SELECT address FROM workers WHERE n = worker) END AS address
+                    CASE WHEN status = 'failed' THEN (SELECT address FROM workers WHERE n = worker) END AS address,
+                    (SELECT demands.key FROM lanes JOIN demands ON demands.n = demand WHERE lanes.n = tasks.lane) AS key
                 FROM tasks
                 WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
                     AND (status = :status OR :status IS NULL) ORDER BY seq LIMIT :limit
             ) page
-            UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, NULL, NULL, record FROM (
+            UNION ALL SELECT seq, job, id, status, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, record FROM (
                 SELECT seq, job, id, status, record FROM archive
                 WHERE job = (SELECT n FROM jobs WHERE id = :job) AND seq > :after
                     AND (status = :status OR :status IS NULL) ORDER BY seq LIMIT :limit) archived

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -144,29 +145,20 @@ def _write_job(
         on_archive(archive)
         return archive.pages
     if target.is_stream:
-        return write_rows(stream_rows(client.results(job, follow=True), record, rows), target.format, target.location)
+        results = chain.from_iterable(client.results_together(job, final=True))
+        return write_rows(stream_rows(results, record, rows), target.format, target.location)
 
     load = partial(_with_pages, client) if target.format in ARCHIVE_FORMATS else partial(_with_rows, rows)
     if target.format in MARKDOWN_FORMATS:
         load = partial(_with_documents, client, rows)
 
     def read_batches(known: Container[str]) -> Iterator[Iterable[tuple[Result, Sequence[Any]]]]:
-        if builder.job.is_open and target.format not in DATABASES:  # a file appears only at the end in any case
-            _wait_for_pool(client, job)
-        return map(load, client.results_together(job, known=known))
+        return map(load, client.results_together(job, known=known, final=True))
 
     selection = describe_selection(client, job, chosen) if target.format == MARKDOWN_FOLDER else ""
     run = name_run(job, chosen)
     written = write_output(client, builder, target, read_batches, run=run, selection=selection, each=each, force=force)
     return written or 0
-
-
-def _wait_for_pool(client: Client, job: str) -> None:
-    """Wait for a job to finish unless it has pages, because a pool may still replace the result of a call."""
-    first = next(client.tasks(job=job), None)
-    if first is None or not first.urls:
-        for _ in client.watch(job):
-            pass
 
 
 def name_run(job: str, chosen: str) -> str:

@@ -30,6 +30,7 @@ from swarm.apps.crawler.reports.templates import Templates, drop_repeated_note
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.client.joins import ERROR
 from swarm.client.results import WARNING, describe_rendering, list_failed_calls
+from swarm.content.calls import is_call
 from swarm.content.losses import FIELD_LOSSES, LossCode
 from swarm.content.manifest import UNREADABLE_NUMBERS
 from swarm.content.task_names import read_call_number, read_error
@@ -174,7 +175,8 @@ class ReportBuilder:
     def _add_failures(self, result: Result) -> None:
         """Count a result's failures, instead of those of an earlier result of the same task or call."""
         key = result.task
-        if (number := read_call_number(result.urls, result.meta)) is not None:
+        number = read_call_number(result.urls, result.meta)
+        if number is not None and is_call(result.kind, has_urls=False):
             key = result.subject
             self._add_call(number, is_cancelled=result.status == Status.CANCELLED)
         self._failures.withdraw(key)
@@ -402,8 +404,9 @@ def _download(client: Client, cids: list[Cid]) -> dict[Cid, bytes]:
 def read_report(client: Client, job: str) -> JobReport:
     """Wait for a job to finish, read its results, and return its report."""
     builder = ReportBuilder(client.job(job))
-    for result in client.results(job, follow=True):
-        builder.add(result)
+    for batch in client.results_together(job, final=True):
+        for result in batch:
+            builder.add(result)
     return builder.finish(client)
 
 

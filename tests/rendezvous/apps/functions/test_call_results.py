@@ -35,7 +35,7 @@ def finish(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Finish]:
         monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
         monkeypatch.setenv("SWARM_URL", api.url)
         monkeypatch.setenv("SWARM_KEY", api.operator.key)
-        yield partial(portal.call, finish_calls, api)
+        yield lambda *values, **options: portal.call(partial(finish_calls, api, *values, **options))
 
 
 @pytest.fixture
@@ -49,13 +49,13 @@ def swarm(capsys: pytest.CaptureFixture[str]) -> Swarm:
     return call
 
 
-async def finish_calls(api: ApiHarness, *values: object) -> str:
-    """Create a finished job with a call for each value. An exception fails its call."""
+async def finish_calls(api: ApiHarness, *values: object, kind: str = KIND, number: int | None = None) -> str:
+    """Create a finished job with a call for each value. An exception fails its call. All may share a number."""
     specs = [Call(function="words.count", number=number, arguments="[[],{}]") for number in range(len(values))]
-    tasks = [{"kind": KIND, "spec": spec, "meta": {"call": spec.number}, "max_attempts": 1} for spec in specs]
+    tasks = [{"kind": kind, "spec": spec, "meta": {"call": number or spec.number}, "max_attempts": 1} for spec in specs]
     job: str = (await api.operator.post("/v1/tasks", {"tasks": tasks})).data["job"]
     worker = await api.worker(job)
-    hello = Hello(version=__version__, kinds={KIND: "1"})
+    hello = Hello(version=__version__, kinds={kind: "1"})
     for grant, value in zip((await worker.poll(want=8, hello=hello))["grants"], values, strict=True):
         if isinstance(value, Exception):
             lease = {"task": grant["task"]["id"], "fence": grant["fence"]}
@@ -64,7 +64,7 @@ async def finish_calls(api: ApiHarness, *values: object) -> str:
         record = encode({"result": value}) + b"\n"
         await api.server.store.put_many([(raw_cid(record), record)])
         outcome = UrlOutcome(url="", records=ContentRef(raw_cid(record), len(record)), record_count=1)
-        await worker.poll(done=[worker.done(grant, kind=KIND, outcomes=(outcome,))])
+        await worker.poll(done=[worker.done(grant, kind=kind, outcomes=(outcome,))])
     return job
 
 
@@ -91,6 +91,19 @@ def test_failed_call_makes_the_job_and_its_archive_incomplete(finish: Finish, sw
     archived = swarm("results", "job.car")
     assert archived.rows == [{"call": 0, "result": 2}]
     assert "Incomplete" in archived.err
+
+
+@pytest.mark.parametrize(("kind", "code"), [(KIND, 0), ("transcribe", 4)])
+def test_later_success_makes_up_only_for_a_calls_failure(finish: Finish, swarm: Swarm, kind: str, code: int) -> None:
+    job = finish(ValueError("no words"), 2, kind=kind, number=7)
+
+    assert swarm("results", job).code == code
+
+
+def test_plugins_tasks_with_equal_metadata_keep_their_rows(finish: Finish, swarm: Swarm) -> None:
+    job = finish("a", "b", kind="transcribe", number=7)
+
+    assert [row["result"] for row in swarm("results", job).rows] == ["a", "b"]
 
 
 @pytest.mark.slow
