@@ -12,6 +12,7 @@ import pytest
 import swarm
 from harness import checkpoint_functions
 from harness.checkpoint_functions import LINE, fill, hang, hurry, outlast, overrun
+from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD
 from harness.preloaded import run
@@ -296,18 +297,21 @@ def test_local_calls_get_empty_checkpoints():
 
 
 @pytest.mark.sandbox
-def test_command_resumes_from_its_checkpoint(scene, tmp_path):
+def test_command_resumes_with_its_state_files_and_output(scene, tmp_path):
     root = scene.root("--p2p", "off")
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
     alice = scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
-    (tmp_path / "project").mkdir()
-    swarm_each = ["env", f"--chdir={tmp_path}/project", f"XDG_CACHE_HOME={tmp_path}/cache", *command("swarm"), "each"]
-    script = f"cd $SWARM_CHECKPOINT; cat starts || {{ echo {LINE.strip()} > starts; sleep 1000; }}; echo {{}}"
-    each = scene.start("each", [*swarm_each, "--checkpoint", "--away", "12h", script, "tea"])
-    until(lambda: list(alice.data.glob("checkpoints/*/files/starts")), "the command", guard=[each])
-    until(lambda: next(alice.data.glob("checkpoints/*/files/starts")).read_text(), "its first line")
+    project = tmp_path / "project"
+    write_files(project, {"tea/kind": "green\n", "unit": "cups\n"})
+    swarm_each = ["env", f"--chdir={project}", f"XDG_CACHE_HOME={tmp_path}/cache", *command("swarm"), "each"]
+    first_run = "echo early; seq 5000 > {}/log; touch $SWARM_CHECKPOINT/started; sleep 1000"
+    script = f"if [ ! -e $SWARM_CHECKPOINT/started ]; then {first_run}; fi; cat unit {{}}/kind | tee -a {{}}/log"
+    options = ["--checkpoint", "--away", "12h", "--files", ".", "--read", "unit"]
+    each = scene.start("each", [*swarm_each, *options, script, "tea"])
+    until(lambda: list(alice.data.glob("checkpoints/*/files/state/started")), "the command", guard=[each])
     alice.kill()
     alice.start()
     assert each.wait(TEST_TIMEOUT_S) == 0, each.tail()
-    assert each.out.read_text() == f"{LINE}tea\n"
+    assert each.out.read_text() == "early\ncups\ngreen\n"
+    assert (project / "tea/log").read_text().split() == [*map(str, range(1, 5001)), "cups", "green"]
     wait_for_deletion(alice)

@@ -139,7 +139,7 @@ class Job:
     def _encode(self, command: Command) -> Encoded:
         uploads: list[InputFile] = []
         sources = tuple(self._add_content(source, uploads) for source in command.sources)
-        command = msgspec.structs.replace(command, sources=sources)
+        command = msgspec.structs.replace(command, sources=sources, has_checkpoint=self._definition.checkpoint)
         title = command.argument[-_MAX_TITLE_BYTES:].decode(errors="replace")
         return self._draft.route.encode_arguments([title, msgspec.msgpack.encode(command), uploads], {})
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import stat
 import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 
 from swarm.apps.functions.privacy.names import check_private
+from swarm.content.environment import CHECKPOINT_VARIABLE
 from swarm.content.layout import find_root
 from swarm.content.serialization.files import File
+from swarm.system.files.atomic import write_private
+from swarm.system.process.portable import sync_file
 from swarm.system.process.retention import delete_tree
 from swarm.system.text import shell
 
@@ -29,6 +33,8 @@ _NOT_FOUND: Final = 127
 _returned: Final[list[str]] = []
 
 Content = bytes | File
+#: The mode, size and modification time of files, by their paths.
+Stamps = dict[str, tuple[int, ...]]
 #: The standard output, the end of the error output, and the path, content and executable bit of each output file.
 Outcome = tuple[Content, bytes, list[tuple[bytes, Content, bool]]]
 
@@ -71,6 +77,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     accepts_gaps: bool = False
     #: Spot checks compare its result, which must therefore omit the error output.
     is_compared: bool = False
+    #: It runs within its call's checkpoint, so that a resumed run has the earlier files and standard output.
+    has_checkpoint: bool = False
 
 
 class CommandFailed(Exception):
@@ -89,30 +97,57 @@ def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
         MissingProgram: This worker cannot run it.
     """
     command = msgspec.msgpack.decode(data, type=Command)
+    if command.has_checkpoint:
+        return _resume(command, uploads, Path(os.environ[CHECKPOINT_VARIABLE]))
     while _returned:
         delete_tree(Path(_returned.pop()))
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as top:
-        depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
-        directory = os.path.join(top, "files", *["work"] * depth)
-        _prepare_files(command, uploads, directory)
-        before = dict(_list_files(top))
-        output_path = os.path.join(top, os.path.basename(top))  # no command writes to this random name
-        errors = _run_script(command, directory, output_path)
-        after = dict(_list_files(top))
-        after.pop(output_path, None)
-        outputs = []
-        for file, stamp in sorted(after.items() - before.items()):
-            path = os.path.relpath(file, directory)
-            problem = check_output(path, list(map(os.fsdecode, command.roots)))
-            if file in before:
-                problem = "it is an input, so write to another file"
-            elif not stat.S_ISREG(stamp[0]):
-                problem = "it is not a regular file"
-            if problem is None:
-                outputs.append((os.fsencode(path), _take_content(file), bool(stamp[0] & stat.S_IXUSR)))
-            elif not command.accepts_gaps:
-                raise CommandFailed(f"cannot return {shell.quote(path)}: {problem}")
-        return _take_content(output_path), b"" if command.is_compared else errors, outputs
+        inputs = _prepare_files(command, uploads, top)
+        return _run_in(command, top, inputs, _move_out)
+
+
+def _resume(command: Command, uploads: Sequence[Path], checkpoint: Path) -> Outcome:
+    """Run a command with the files that its interrupted runs have left, if there were any."""
+    top = checkpoint / "swarm-command"
+    state = checkpoint / "state"
+    record = checkpoint / "inputs.json"
+    if not record.exists():
+        delete_tree(top)
+        state.mkdir(exist_ok=True)
+        inputs = _prepare_files(command, uploads, str(top))
+        for path in filter(os.path.isfile, inputs):
+            with open(path, "rb") as file:
+                sync_file(file.fileno())
+        write_private(record, json.dumps(inputs).encode())
+    os.environ[CHECKPOINT_VARIABLE] = str(state)  # this process runs no other call
+    inputs = {path: tuple(stamp) for path, stamp in json.loads(record.read_bytes()).items()}
+    return _run_in(command, str(top), inputs, File)
+
+
+def _run_in(command: Command, top: str, inputs: Stamps, keep: Callable[[str], File]) -> Outcome:
+    """Run a command whose files are ready. ``keep`` returns a large output in a place that outlasts the call."""
+
+    def take(path: str) -> Content:
+        return Path(path).read_bytes() if os.path.getsize(path) <= _MAX_INLINE_BYTES else keep(path)
+
+    directory = _locate_working_directory(command, top)
+    output_path = os.path.join(top, os.path.basename(top))  # no command writes to this unusual name
+    errors = _run_script(command, directory, output_path)
+    after = dict(_list_files(top))
+    after.pop(output_path, None)
+    outputs = []
+    for file, stamp in sorted(after.items() - inputs.items()):
+        path = os.path.relpath(file, directory)
+        problem = check_output(path, list(map(os.fsdecode, command.roots)))
+        if file in inputs:
+            problem = "it is an input, so write to another file"
+        elif not stat.S_ISREG(stamp[0]):
+            problem = "it is not a regular file"
+        if problem is None:
+            outputs.append((os.fsencode(path), take(file), bool(stamp[0] & stat.S_IXUSR)))
+        elif not command.accepts_gaps:
+            raise CommandFailed(f"cannot return {shell.quote(path)}: {problem}")
+    return take(output_path), b"" if command.is_compared else errors, outputs
 
 
 def check_output(path: str, roots: Sequence[str]) -> str | None:
@@ -130,7 +165,13 @@ def check_hidden(path: str) -> str | None:
     return next(filter(None, map(check_private, Path(path).parts)), None)
 
 
-def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) -> None:
+def _locate_working_directory(command: Command, top: str) -> str:
+    depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
+    return os.path.join(top, "files", *["work"] * depth)
+
+
+def _prepare_files(command: Command, uploads: Sequence[Path], top: str) -> Stamps:
+    directory = _locate_working_directory(command, top)
     os.makedirs(directory)
     for path in (*command.roots, *command.directories):
         os.makedirs(os.path.join(directory, os.fsdecode(path)), exist_ok=True)
@@ -150,6 +191,7 @@ def _prepare_files(command: Command, uploads: Sequence[Path], directory: str) ->
             for name, member in _list_members(target):
                 _set_stamp(member, *stamps[name])
         _set_stamp(target, source.mode | stat.S_IWUSR, source.modified_ns)
+    return dict(_list_files(top))
 
 
 def _set_stamp(path: Path, mode: int, modified_ns: int) -> None:
@@ -199,7 +241,7 @@ def _run_script(command: Command, directory: str, output_path: str) -> bytes:
         if shutil.which(program, path=path) is None:
             raise MissingProgram(f"{program}: not found")
     arguments = [SHELL, "-c", os.fsdecode(command.script), "sh"]
-    with open(output_path, "wb") as output, tempfile.TemporaryFile() as error_output:
+    with open(output_path, "ab") as output, tempfile.TemporaryFile() as error_output:
         code = subprocess.call(
             arguments, cwd=directory, env=variables, stdin=subprocess.DEVNULL, stdout=output, stderr=error_output
         )
@@ -214,8 +256,6 @@ def _run_script(command: Command, directory: str, output_path: str) -> bytes:
     return errors
 
 
-def _take_content(path: str) -> Content:
-    if os.path.getsize(path) <= _MAX_INLINE_BYTES:
-        return Path(path).read_bytes()
+def _move_out(path: str) -> File:
     _returned.append(tempfile.mkdtemp())
     return File(shutil.move(path, f"{_returned[-1]}/output"))

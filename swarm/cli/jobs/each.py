@@ -78,7 +78,9 @@ class _EachCommand(Command):
 @click.option("--memory", metavar="SIZE", help="The memory that each command reserves, such as 8GB.")
 @click.option("--gpus", type=int, metavar="N", help="The NVIDIA GPUs that each command has to itself.")
 @click.option(
-    "--checkpoint", is_flag=True, help="Give each command a directory, $SWARM_CHECKPOINT, that survives restarts."
+    "--checkpoint",
+    is_flag=True,
+    help="Keep each command's files and its $SWARM_CHECKPOINT across restarts.",
 )
 @click.option(
     "--away", metavar="DURATION", help="With --checkpoint, wait this long for an absent worker.  [default: 1h]"
