@@ -3,6 +3,8 @@
 import gzip
 import os
 import shutil
+import sqlite3
+from contextlib import closing
 
 import pytest
 
@@ -133,6 +135,30 @@ def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(cal
 
     assert (first.returncode, second.returncode) == (0, 0), first.stderr
     assert (caller.directory / "project/out/year=2020/a").read_text() == "22\n"
+
+
+def test_local_command_runs_again_with_another_helper_or_time_zone(caller):
+    write_files(caller.directory, {"bin/helper": "#!/bin/sh\ndate -d @$1 +%H", "project/run.sh": "helper $1"})
+    (caller.directory / "bin/helper").chmod(0o755)
+    path = f"{caller.directory}/bin:{caller.variables['PATH']}"
+    arguments = ["sh run.sh {} > {}.pem; cat {}.pem", "0", "--read", "run.sh", "--files", "."]
+
+    runs = [each(caller, *arguments, PATH=path, TZ=zone) for zone in ("UTC", "JST-9")]
+    write_files(caller.directory, {"bin/helper": "#!/bin/sh\necho changed"})
+    runs.append(each(caller, *arguments, PATH=path, TZ="JST-9"))
+
+    assert [done.stdout for done in runs] == ["00\n", "09\n", "changed\n"], runs[-1].stderr
+
+
+def test_a_database_is_not_copied_without_its_log(caller):
+    (caller.directory / "project").mkdir()
+    with closing(sqlite3.connect(caller.directory / "project/shop.db")) as database:
+        database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
+        refused = each(caller, "grep -c orders {}", "shop.db")
+    done = each(caller, "grep -c orders {}", "shop.db")
+
+    assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (2, True)
+    assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
 def test_a_forgotten_path_is_never_a_success(caller):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import itertools
 import os
 import re
 import shutil
@@ -30,6 +31,9 @@ from swarm.system.text.shell import quote
 #: Each machine has its own.
 _SYSTEM_DIRECTORIES: Final = ("/bin", "/dev", "/etc", "/lib", "/lib64", "/proc", "/sbin", "/sys", "/usr")
 _VARIABLE: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
+_LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
+#: SQLite and DuckDB keep a database's latest changes in a file with such a suffix.
+_LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
@@ -83,10 +87,12 @@ class Plan:
         self._search_path: Final = self.installed.list_programs() if self.installed and not is_local else ()
         if not is_local:
             self._check_sent(scripts)
-        used = [*self.common, *filter(None, self.programs.values())]
+        self._check_databases(self.common)
+        used = [*self.common, *filter(None, map(shutil.which, sorted(names)))]
         used += sorted(f"{environment.prefix}/conda-meta" for environment in self.installed.environments)
         self._digest_in_place: Final = lru_cache(lambda path: _digest([*_list_stamps([path])]))
-        values = {name: os.environ.get(name) for name in (*_VARIABLE.findall(scripts), *variables)}
+        locale = sorted(filter(_LOCALE_VARIABLE.fullmatch, os.environ)) if is_local else []
+        values = {name: os.environ.get(name) for name in (*_VARIABLE.findall(scripts), *variables, *locale)}
         self._version: Final = _digest([values, self._roots, accepts_gaps, is_compared, *_list_stamps(used)])
 
     def build_command(self, argument: str, number: int, is_known: Callable[[str], bool]) -> Command:
@@ -106,6 +112,7 @@ class Plan:
         if is_path and os.path.isabs(argument):
             argument = os.path.relpath(argument)
         own = [os.path.normpath(argument)] if is_path else []
+        self._check_databases(own)
         values = self.template.list_values(argument, number)
         paths = _select_outermost([*self.common, *own])
         words = [expand(word, values) for word in self.template.list_possible_paths()]
@@ -151,6 +158,12 @@ class Plan:
                 self._check_relative(os.path.normpath(name), paths, is_replaceable)
             elif word in self.template.targets and "mkdir" not in self.programs:
                 self._check_target(os.path.normpath(name), paths)
+
+    def _check_databases(self, paths: Sequence[str]) -> None:
+        for path, suffix in itertools.product(paths, _LOG_SUFFIXES):
+            if os.path.isfile(log := path + suffix) and os.path.getsize(log) and not self.accepts_gaps:
+                hint = f"close the programs that use it, and then open and close it once\n{_ACCEPT_HINT}"
+                raise GapError(f"a copy of {quote(path)} would lack the changes in {quote(log)}", hint=hint)
 
     def _check_target(self, path: str, sent: Sequence[str]) -> None:
         directory = os.path.dirname(path)

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from swarm.apps.functions.privacy.names import check_private
+from swarm.apps.functions.privacy.names import KEY, check_private
 from swarm.content.environment import CHECKPOINT_VARIABLE
 from swarm.content.layout import find_root
 from swarm.content.serialization.files import File
@@ -161,8 +161,9 @@ def check_output(path: str, roots: Sequence[str]) -> str | None:
 
 
 def check_hidden(path: str) -> str | None:
-    """Return why a normalized path must not be written, if any of its parts is hidden or private."""
-    return next(filter(None, map(check_private, Path(path).parts)), None)
+    """Return why a normalized path must not be written, if any of its parts is hidden or holds a login."""
+    problems = map(check_private, Path(path).parts)
+    return next((problem for problem in problems if problem not in (None, KEY)), None)
 
 
 def _locate_working_directory(command: Command, top: str) -> str:

@@ -42,7 +42,7 @@ def save(journal, command, files, *, overwrites=False):
     "path",
     [
         *(b"../elsewhere/new", b"out/../../new", b"/new", b"", b"out/a\0", b"out", b"out/" + b"x" * 300),
-        *(b"out/.bashrc", b"out/.git/hooks/pre-commit", b"out/id_rsa"),
+        *(b"out/.bashrc", b"out/.git/hooks/pre-commit", b"out/credentials"),
         *(b"out/linked/new", b"out/link", b"out/dangling", b"out/input", b"out/mine/below", b"out/good/below"),
     ],
 )
