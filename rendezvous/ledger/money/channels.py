@@ -342,7 +342,7 @@ class Channels:
         available = max(least, unclaimed - stranded_wei // reward_wei)
         # A small remainder beyond the workers' shares would need a deposit of its own at the end of the job.
         uncovered = forecast.expected - working_wei // reward_wei
-        if share < uncovered <= share + share // REFILL_DIVISOR:
+        if working_wei and share < uncovered <= share + share // REFILL_DIVISOR:
             share = uncovered
         return target_for(recent_wei=self._sum_recent_wei(channel), live=min(share, available))
 

@@ -97,6 +97,13 @@ def test_unequal_workers_shares_leave_no_tasks_to_wait_for_another_deposit(world
     assert list_targets(world) == [257, 257, 1_001, 999]
 
 
+def test_first_worker_leaves_the_rest_of_a_small_job_to_the_second(world: World) -> None:
+    submit(world, 21)
+    world.poll(BOB)
+    earn(world, 1)
+    assert list_targets(world) == [17]
+
+
 def test_share_of_a_worker_that_has_left_is_not_funded_twice(world: World) -> None:
     submit(world, 1000, budget_wei=1000 * REWARD)
     start_earning(world)
