@@ -28,7 +28,7 @@ __all__ = ["paid"]
 
 pytestmark = pytest.mark.slow
 
-ROOT_OPTIONS = ("--p2p", "off", "--first-lease", "4")
+ROOT_OPTIONS = ("--p2p", "off", "--first-lease", "8")
 
 
 def start_worker(scene, root, name, *options, **fields):

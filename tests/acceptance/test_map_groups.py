@@ -165,9 +165,9 @@ def test_detaching_replaces_a_stuck_group_and_loses_no_call(root, client, functi
 
 
 def test_retried_group_repeats_only_the_call_that_has_failed(root, client, functions, tmp_path):
-    actions = dict.fromkeys(range(200, 260), "flaky")
+    actions = dict.fromkeys(range(ODD, ODD + 60), "flaky")
     with swarm.Pool(client=client) as pool:
-        start(pool, functions.square, actions, tmp_path, calls=260)
+        start(pool, functions.square, actions, tmp_path)
     failed = list(client.tasks(job=pool.job, status="failed"))
     retried = [task.meta["call"] for task in failed]
     assert any("group" in task.spec for task in failed)
@@ -177,8 +177,8 @@ def test_retried_group_repeats_only_the_call_that_has_failed(root, client, funct
 
     assert count_runs(tmp_path) == {number: 1 + (number in retried) for number in actions}
     rows = sorted(export(root, pool.job, "--failed")[1], key=lambda row: row["call"])
-    assert [row["call"] for row in rows] == list(range(260))
-    assert [row["call"] for row in rows if "result" in row] == [*range(200), *sorted(retried)]
+    assert [row["call"] for row in rows] == list(range(CALLS))
+    assert [row["call"] for row in rows if "result" in row] == [*range(ODD), *sorted(retried), *range(ODD + 60, CALLS)]
 
 
 def test_root_gets_all_calls_of_a_map_that_has_no_results(client, functions):
