@@ -127,6 +127,8 @@ def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(cal
     write_files(caller.directory, {"project/year=2020/a": "a", "year=2021/c": "1"})
     (caller.directory / "project/out/year=2020").mkdir(parents=True)
     (caller.directory / "year=2021/broken").symlink_to("missing")
+    for name in ("up", "back"):
+        (caller.directory / "year=2021" / name).symlink_to(".")
     arguments = [f"grep -rh . {caller.directory}/year=2021 > out/{{}}", "year=2020/a", "--files", "out"]
 
     first = each(caller, *arguments)
@@ -159,6 +161,18 @@ def test_a_database_is_not_copied_without_its_log(caller):
 
     assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (2, True)
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
+
+
+def test_a_quoted_operator_is_text_and_a_cycle_of_links_is_an_error(caller):
+    write_files(caller.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n", "project/tree/a": ""})
+    for name in ("up", "back"):
+        (caller.directory / "project/tree" / name).symlink_to(".")
+
+    joined = each(caller, "join -t ';' ref/a.csv {}", "b.csv", "--read", "ref")
+    cyclic = each(caller, "ls {}", "tree", "--attempts", "1")
+
+    assert (joined.returncode, joined.stdout) == (0, "1;x;y\n"), joined.stderr
+    assert (cyclic.returncode, "links to a directory that contains it" in cyclic.stderr) == (4, True), cyclic.stderr
 
 
 def test_a_forgotten_path_is_never_a_success(caller):
@@ -248,6 +262,7 @@ def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller,
         (["cat {} notes.txt", "1"], "--read notes.txt"),
         (["cat notes.txt {} | gzip > {}.gz", "1", "--files", "."], "--read notes.txt"),
         (["echo > {}.txt", "notes", "--files", "."], "add --overwrite"),
+        (["echo --set=file=notes.txt {}", "1"], "--read notes.txt"),
         (["ls", "."], "find -type f"),
         (["./notes.txt", "1"], "chmod +x ./notes.txt"),
         (["echo > /tmp/{}.out", "1"], "use a relative path"),

@@ -1,7 +1,13 @@
-"""The stored forms of a group's result, a command of ``swarm each`` and a checkpoint's record, as of 0.8.0."""
+"""Stored forms: a group's result, a checkpoint's record, and a command and a journal of ``swarm each``, as of 0.8.0."""
+
+import hashlib
+import os
+import sqlite3
+from contextlib import closing
 
 import msgspec
 
+from swarm.apps.each.journal import Journal, Writer
 from swarm.apps.each.running import Command, Source
 from swarm.content.call_groups import Failure, GroupResult, Span, decode_group
 from swarm.wire import TaskBody
@@ -24,6 +30,14 @@ CHECKPOINT = (
     b'{"task":{"id":"t","job":"j","kind":"code","urls":[],"spec":{"number":3}},'
     b'"fence":5,"version":"1","away_s":3600.0,"ran_s":12.5,"early_deaths":1}'
 )
+JOURNAL = """
+CREATE TABLE finished (slot TEXT PRIMARY KEY, version TEXT, task TEXT, output BLOB, file_count INTEGER);
+CREATE TABLE files (path BLOB PRIMARY KEY, slot TEXT, argument BLOB, stamp TEXT, planned_ns INTEGER);
+CREATE TABLE detached (slot TEXT PRIMARY KEY, version TEXT, job TEXT);
+INSERT INTO finished VALUES ('aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa', 'v', 't', x'6f6b', 1);
+INSERT INTO files VALUES (x'6f7574', 'aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa', x'ff2e706e67', '4 7000000000', 9);
+INSERT INTO detached VALUES ('aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa', 'v', 'j');
+"""
 
 
 def test_result_of_a_group_opens_whole():
@@ -48,6 +62,25 @@ def test_command_opens_whole():
         accepts_gaps=True,
         is_compared=True,
     )
+
+
+def test_journal_opens_whole(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    home = tmp_path / "task-swarm/each" / hashlib.sha256(bytes(tmp_path.resolve())).hexdigest()[:16]
+    home.mkdir(parents=True)
+    with closing(sqlite3.connect(home / "journal.sqlite")) as database:
+        database.executescript(JOURNAL)
+    (tmp_path / "out").write_text("text")
+    os.utime(tmp_path / "out", (7, 7))
+    command = msgspec.msgpack.decode(COMMAND, type=Command)
+
+    with closing(Journal(tmp_path)) as journal:
+        journal.add(command, is_done=False)
+
+        assert journal.has_finished(command, "t")
+        assert journal.open_output(command.slot).read() == b"ok"
+        assert journal.find_writer("out") == Writer(command.slot, b"\xff.png", True, True, 9)
+        assert journal.find_detached() == "j"
 
 
 def test_record_of_a_checkpoint_opens_whole():

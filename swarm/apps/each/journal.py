@@ -23,7 +23,7 @@ PRAGMA journal_mode = WAL;
 PRAGMA synchronous = NORMAL;
 PRAGMA temp.journal_mode = OFF;
 CREATE TABLE IF NOT EXISTS finished (slot TEXT PRIMARY KEY, version TEXT, task TEXT, output BLOB, file_count INTEGER);
-CREATE TABLE IF NOT EXISTS files (path BLOB PRIMARY KEY, slot TEXT, argument BLOB, stamp TEXT);
+CREATE TABLE IF NOT EXISTS files (path BLOB PRIMARY KEY, slot TEXT, argument BLOB, stamp TEXT, planned_ns INTEGER);
 CREATE INDEX IF NOT EXISTS files_by_slot ON files (slot);
 CREATE TABLE IF NOT EXISTS detached (slot TEXT PRIMARY KEY, version TEXT, job TEXT);
 CREATE TEMP TABLE run (
@@ -56,6 +56,7 @@ class Writer(NamedTuple):
     is_in_run: bool
     #: The file has not changed since.
     is_intact: bool
+    planned_ns: int
 
 
 def get_cache_directory() -> Path:
@@ -128,12 +129,14 @@ class Journal:
         self._db.execute("DELETE FROM finished WHERE slot = ?", (command.slot,))
         if not isinstance(output, bytes):
             output.save(self._home / command.slot)
-        files = [(os.fsencode(path), command.slot, command.argument, self._stamp(path)) for path in paths]
+        files = [
+            (os.fsencode(path), command.slot, command.argument, self._stamp(path), command.planned_ns) for path in paths
+        ]
         row = (command.slot, command.version, task, output if isinstance(output, bytes) else None, len(paths))
         with self._db:
             self._db.execute("BEGIN IMMEDIATE")
             self._db.execute("DELETE FROM files WHERE slot = ?", (command.slot,))
-            self._db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?)", files)
+            self._db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?)", files)
             self._db.execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?, ?, ?)", row)
         self.record_end(command, None, errors)
 
@@ -147,9 +150,9 @@ class Journal:
         return (self._home / slot).open("rb") if output is None else io.BytesIO(output)
 
     def find_writer(self, path: str) -> Writer | None:
-        query = "SELECT slot, argument, slot IN (SELECT slot FROM run), stamp FROM files WHERE path = ?"
+        query = "SELECT slot, argument, slot IN (SELECT slot FROM run), stamp, planned_ns FROM files WHERE path = ?"
         row = self._find(query, os.fsencode(path))
-        return None if row is None else Writer(row[0], row[1], bool(row[2]), row[3] == self._stamp(path))
+        return None if row is None else Writer(row[0], row[1], bool(row[2]), row[3] == self._stamp(path), row[4])
 
     def is_source(self, path: str) -> bool:
         """Return whether a file is an input of this run, or is within one."""

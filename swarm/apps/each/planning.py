@@ -10,6 +10,7 @@ import shutil
 import stat
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from pathlib import Path
@@ -132,6 +133,7 @@ class Plan:
             search_path=self._search_path,
             accepts_gaps=self.accepts_gaps,
             is_compared=self._is_compared,
+            planned_ns=time.time_ns(),
         )
 
     def check_command(self, command: Command, is_replaceable: Callable[[str], bool]) -> None:
@@ -288,10 +290,16 @@ def _refuse_secret_text(text: bytes, subject: str) -> None:
 
 def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
     for top in paths:
-        below = (f"{parent}/{name}" for parent, _, names in os.walk(top, followlinks=True) for name in names)
-        for path in sorted(below) if os.path.isdir(top) else [top]:
+        for path in sorted(_list_below(top)) if os.path.isdir(top) else [top]:
             status = os.stat(path, follow_symlinks=os.path.exists(path))  # a link may be broken
             yield path, status.st_size, status.st_mtime_ns
+
+
+def _list_below(top: str) -> Iterator[str]:
+    """Yield the files within a directory. Links are followed, unless they lead back to a directory above them."""
+    for parent, directories, names in os.walk(top, followlinks=True):
+        directories[:] = [name for name in directories if not _contains(f"{parent}/{name}", parent)]
+        yield from (f"{parent}/{name}" for name in names)
 
 
 def _digest(value: object) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import shutil
@@ -79,6 +80,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_compared: bool = False
     #: It runs within its call's checkpoint, so that a resumed run has the earlier files and standard output.
     has_checkpoint: bool = False
+    #: The time at which its run has read the inputs. Its outputs do not replace those of a later run.
+    planned_ns: int = 0
 
 
 class CommandFailed(Exception):
@@ -218,6 +221,8 @@ def copy_content(source: Path, target: Path) -> None:
     if not source.is_dir():
         shutil.copy2(source, target)
         return
+    if source.is_symlink() and source.parent.resolve().is_relative_to(source.resolve()):
+        raise OSError(errno.ELOOP, "It links to a directory that contains it", str(source))
     target.mkdir(exist_ok=True)
     for child in source.iterdir():
         copy_content(child, target / child.name)

@@ -118,13 +118,8 @@ def _check_replaceable(journal: Journal, command: Command, path: str, *, overwri
     writer = journal.find_writer(path)
     if writer is None or not writer.is_intact or writer.argument != command.argument:
         raise OutputRefused(f"cannot save {quote(path)}: it exists, and replacing it needs --overwrite")
-    for source in command.sources:
-        current = journal.directory / os.fsdecode(source.path)
-        if current.exists() and current.stat().st_mtime_ns > source.modified_ns:
-            raise OutputRefused(
-                f"cannot save {quote(path)}: it may come from a newer {quote(os.fsdecode(source.path))}, "
-                "so replacing it needs --overwrite"
-            )
+    if writer.planned_ns > command.planned_ns:
+        raise OutputRefused(f"cannot save {quote(path)}: a later run has written it, so replacing it needs --overwrite")
 
 
 def _write(content: Content, path: Path, *, is_executable: bool) -> None:

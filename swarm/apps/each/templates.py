@@ -34,6 +34,8 @@ _OPERATORS: Final = "();<>|&\n"
 #: A program's name follows these words.
 _KEYWORDS: Final = frozenset({"!", "{", "do", "elif", "else", "exec", "if", "then", "until", "while"})
 _ASSIGNMENT: Final = re.compile(r"\w+=")
+#: Matches the rest of a word after each equals sign.
+_VALUE: Final = re.compile(r"=(?=(.+))")
 _INTEGER: Final = re.compile(r"[+-]?[0-9]+")
 _EXTENSION: Final = re.compile(r"\.[^/.]*\Z")
 
@@ -79,8 +81,8 @@ class Template:
 
     def list_possible_paths(self) -> list[str]:
         """Return the words that may name files, including the values of options such as ``--output=NAME``."""
-        values = [word.partition("=")[2] for word in self.arguments]
-        return [*self.arguments, *filter(None, values), *self.targets]
+        values = [value for word in self.arguments for value in _VALUE.findall(word)]
+        return [*self.arguments, *values, *self.targets]
 
     def build_script(self, values: Mapping[str, str], *, is_path: bool) -> str:
         """Return the script that reads ``VARIABLES``. A path that would pass for an option gets ``./`` first."""

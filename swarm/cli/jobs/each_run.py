@@ -141,7 +141,7 @@ def _build_plan(options: Mapping[str, Any], job_options: JobOptions) -> Plan:
 
 
 def _check_programs(plan: Plan) -> None:
-    for name in plan.template.programs:
+    for name in plan.template.programs[:1]:  # other words may not be programs
         if "/" in name and os.path.isfile(name) and not os.access(name, os.X_OK):
             raise ConfigurationError(f"{name} is not executable", hint=f"run: chmod +x {quote(name)}")
     for name in (name for name, path in plan.programs.items() if path is None):

@@ -96,12 +96,11 @@ def test_an_existing_file_is_replaced_only_with_overwrite(journal):
     assert (journal.directory / "out/mine").read_text() == "new"
 
 
-def test_an_old_job_does_not_replace_the_output_of_a_newer_input(journal):
+def test_an_old_job_does_not_replace_the_output_of_a_later_run(journal):
     old = add(journal, 1)
-    os.utime(journal.directory / "out/input", ns=(0, old.sources[0].modified_ns + 10**9))
-    save(journal, add(journal, 1), {b"out/own": b"new"})
+    save(journal, msgspec.structs.replace(old, planned_ns=1), {b"out/own": b"new"})
 
-    with pytest.raises(OutputRefused, match="a newer out/input"):
+    with pytest.raises(OutputRefused, match="a later run"):
         save(journal, old, {b"out/own": b"old"})
 
     assert (journal.directory / "out/own").read_text() == "new"
