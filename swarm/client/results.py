@@ -243,7 +243,7 @@ def split_group(result: Result) -> Iterator[tuple[Result, list[bytes]]]:
     number = read_call_number(result.urls, result.meta) or 0
     attachments = iter(result.manifest.outcomes[0].attachments)
     for span in result.group.spans:
-        first = Result(task=result.task, urls=(), status=result.status, meta={NUMBER_KEY: number})
+        first = Result(task=result.task, kind=result.kind, urls=(), status=result.status, meta={NUMBER_KEY: number})
         files = tuple(itertools.islice(attachments, span.files))
         if (failure := span.failure) is None:
             outcome = UrlOutcome(url="", attachments=files, undone=span.undone, environment=span.environment)

@@ -1,6 +1,7 @@
 """``swarm each``, on the local swarm and on a sandboxed worker."""
 
 import gzip
+import itertools
 import os
 import shutil
 import sqlite3
@@ -139,8 +140,10 @@ def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(cal
     assert (caller.directory / "project/out/year=2020/a").read_text() == "22\n"
 
 
-def test_local_command_runs_again_with_another_helper_or_time_zone(caller):
-    write_files(caller.directory, {"bin/helper": "#!/bin/sh\ndate -d @$1 +%H", "project/run.sh": "helper $1"})
+@pytest.mark.parametrize("is_absolute", [False, True])
+def test_local_command_runs_again_with_another_helper_or_time_zone(caller, is_absolute):
+    name = f"{caller.directory}/bin/helper" if is_absolute else "helper"
+    write_files(caller.directory, {"bin/helper": "#!/bin/sh\ndate -d @$1 +%H", "project/run.sh": f"{name} $1"})
     (caller.directory / "bin/helper").chmod(0o755)
     path = f"{caller.directory}/bin:{caller.variables['PATH']}"
     arguments = ["sh run.sh {} > {}.pem; cat {}.pem", "0", "--read", "run.sh", "--files", "."]
@@ -154,9 +157,10 @@ def test_local_command_runs_again_with_another_helper_or_time_zone(caller):
 
 def test_a_database_is_not_copied_without_its_log(caller):
     (caller.directory / "project").mkdir()
+    (caller.directory / "project/link.db").symlink_to("shop.db")
     with closing(sqlite3.connect(caller.directory / "project/shop.db")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
-        refused = each(caller, "grep -c orders {}", "shop.db")
+        refused = each(caller, "grep -c orders {}", "link.db")
     done = each(caller, "grep -c orders {}", "shop.db")
 
     assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (2, True)
@@ -164,9 +168,10 @@ def test_a_database_is_not_copied_without_its_log(caller):
 
 
 def test_a_quoted_operator_is_text_and_a_cycle_of_links_is_an_error(caller):
-    write_files(caller.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n", "project/tree/a": ""})
-    for name in ("up", "back"):
-        (caller.directory / "project/tree" / name).symlink_to(".")
+    write_files(caller.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n"})
+    for name, other in itertools.permutations("abc", 2):
+        (caller.directory / "project/tree" / name).mkdir(parents=True, exist_ok=True)
+        (caller.directory / "project/tree" / name / other).symlink_to(f"../{other}")
 
     joined = each(caller, "join -t ';' ref/a.csv {}", "b.csv", "--read", "ref")
     cyclic = each(caller, "ls {}", "tree", "--attempts", "1")

@@ -36,6 +36,7 @@ _LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
 #: SQLite and DuckDB keep a database's latest changes in a file with such a suffix.
 _LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
+_PATH: Final = re.compile(r"[\w./+-]+")
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
 
@@ -89,7 +90,7 @@ class Plan:
         if not is_local:
             self._check_sent(scripts)
         self._check_databases(self.common)
-        used = [*self.common, *filter(None, map(shutil.which, sorted(names)))]
+        used = [*self.common, *filter(None, map(shutil.which, sorted({*names, *_PATH.findall(scripts)})))]
         used += sorted(f"{environment.prefix}/conda-meta" for environment in self.installed.environments)
         self._digest_in_place: Final = lru_cache(lambda path: _digest([*_list_stamps([path])]))
         locale = sorted(filter(_LOCALE_VARIABLE.fullmatch, os.environ)) if is_local else []
@@ -163,7 +164,8 @@ class Plan:
 
     def _check_databases(self, paths: Sequence[str]) -> None:
         for path, suffix in itertools.product(paths, _LOG_SUFFIXES):
-            if os.path.isfile(log := path + suffix) and os.path.getsize(log) and not self.accepts_gaps:
+            log = os.path.relpath(os.path.realpath(path) + suffix)
+            if os.path.isfile(log) and os.path.getsize(log) and not self.accepts_gaps:
                 hint = f"close the programs that use it, and then open and close it once\n{_ACCEPT_HINT}"
                 raise GapError(f"a copy of {quote(path)} would lack the changes in {quote(log)}", hint=hint)
 
@@ -266,7 +268,7 @@ def _find_programs(template: Template) -> dict[str, str | None]:
     """Return the programs that this machine has, and the first in any case. Other words may not be programs."""
     programs = {}
     for index, name in enumerate(template.programs):
-        if (_is_own_file(name) and "/" in name) or not re.fullmatch(r"[\w./+-]+", name):
+        if (_is_own_file(name) and "/" in name) or not _PATH.fullmatch(name):
             continue
         found = subprocess.run([SHELL, "-c", 'command -v "$0"', name], capture_output=True, check=False).stdout
         if b"/" in found or not (found or index or re.search(rf"{re.escape(name)}\s*\(\)", template.text)):
@@ -296,9 +298,15 @@ def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
 
 
 def _list_below(top: str) -> Iterator[str]:
-    """Yield the files within a directory. Links are followed, unless they lead back to a directory above them."""
+    """Yield the files within a directory. Links are followed, but no directory is read twice."""
+    visited = set()
     for parent, directories, names in os.walk(top, followlinks=True):
-        directories[:] = [name for name in directories if not _contains(f"{parent}/{name}", parent)]
+        real = os.path.realpath(parent)
+        if real in visited:
+            directories.clear()
+            continue
+        visited.add(real)
+        directories.sort()
         yield from (f"{parent}/{name}" for name in names)
 
 

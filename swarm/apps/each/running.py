@@ -110,13 +110,13 @@ def run_command(_title: str, data: bytes, uploads: list[Path]) -> Outcome:
 
 
 def _resume(command: Command, uploads: Sequence[Path], checkpoint: Path) -> Outcome:
-    """Run a command with the files that its interrupted runs have left, if there were any."""
+    """Run a command with the files that its interrupted runs have left, if those have saved any state."""
     top = checkpoint / "swarm-command"
     state = checkpoint / "state"
     record = checkpoint / "inputs.json"
-    if not record.exists():
+    state.mkdir(exist_ok=True)
+    if not os.listdir(state):
         delete_tree(top)
-        state.mkdir(exist_ok=True)
         inputs = _prepare_files(command, uploads, str(top))
         for path in filter(os.path.isfile, inputs):
             with open(path, "rb") as file:
@@ -216,16 +216,17 @@ def _list_members(directory: Path) -> Iterator[tuple[bytes, Path]]:
             yield bytes(member.relative_to(directory)), member
 
 
-def copy_content(source: Path, target: Path) -> None:
-    """Copy a file or a directory, and follow all links."""
+def copy_content(source: Path, target: Path, above: tuple[Path, ...] = ()) -> None:
+    """Copy a file or a directory, and follow all links. ``above`` has the real paths of its parents in the copy."""
     if not source.is_dir():
         shutil.copy2(source, target)
         return
-    if source.is_symlink() and source.parent.resolve().is_relative_to(source.resolve()):
+    real = source.resolve()
+    if real in above:
         raise OSError(errno.ELOOP, "It links to a directory that contains it", str(source))
     target.mkdir(exist_ok=True)
     for child in source.iterdir():
-        copy_content(child, target / child.name)
+        copy_content(child, target / child.name, (*above, real))
     shutil.copystat(source, target)
 
 
