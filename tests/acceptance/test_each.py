@@ -192,6 +192,17 @@ def test_a_forgotten_path_is_never_a_success(caller):
     assert (target.returncode, "--files out" in target.stderr) == (2, True)
 
 
+@pytest.mark.parametrize(
+    "arguments",
+    [["touch ../../{}", "lost"], ["sh run.sh", "lost", "--read", "run.sh"], ["touch", "../../lost"]],
+    ids=["command", "script", "input"],
+)
+def test_an_output_far_above_the_working_directory_is_noticed(caller, arguments):
+    done = each(caller, *arguments, files={"run.sh": "touch ../../$1"})
+
+    assert (done.returncode, "../../lost: it is outside the working directory" in done.stderr) == (4, True), done.stderr
+
+
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     add_package(caller.directory / "tools", "shout", {"bin/shout": "#!/bin/sh\ntr a-z A-Z"})
     script = "#!/bin/sh\ntest -e $1.ready || exit 5\nshout"

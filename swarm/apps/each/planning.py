@@ -37,6 +37,7 @@ _LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
 _LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _PATH: Final = re.compile(r"[\w./+-]+")
+_PARENTS: Final = re.compile(r"(?:\.\./)+")
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
 
@@ -83,6 +84,7 @@ class Plan:
         is_single = set(template.text).isdisjoint(";&|()\n") and template.text.split()[0] in self.programs
         self._prefix: Final = "exec " if is_single else ""
         scripts = " ".join([template.text, *map(read_script, self.common)])
+        self._depth: Final = _measure_depth(scripts)
         names = {*_NAME.findall(scripts), *self.programs}
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
         self.variables: Final = {name: _read_variable(name) for name in variables}
@@ -135,6 +137,7 @@ class Plan:
             accepts_gaps=self.accepts_gaps,
             is_compared=self._is_compared,
             planned_ns=time.time_ns(),
+            depth=self._depth + _measure_depth(argument),
         )
 
     def check_command(self, command: Command, is_replaceable: Callable[[str], bool]) -> None:
@@ -248,6 +251,10 @@ def _contains(directory: str, path: str) -> bool:
 
 def _select_outermost(paths: Sequence[str]) -> list[str]:
     return [path for path in sorted(set(paths)) if not find_root(os.path.dirname(path), paths)]
+
+
+def _measure_depth(text: str) -> int:
+    return max((parents.count("/") for parents in _PARENTS.findall(text)), default=0)
 
 
 def _is_own_file(name: str) -> bool:

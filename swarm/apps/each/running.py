@@ -82,6 +82,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_checkpoint: bool = False
     #: The time at which its run has read the inputs. Its outputs do not replace those of a later run.
     planned_ns: int = 0
+    #: The most levels above its working directory that it names. A file that it writes there must be noticed.
+    depth: int = 0
 
 
 class CommandFailed(Exception):
@@ -170,7 +172,7 @@ def check_hidden(path: str) -> str | None:
 
 
 def _locate_working_directory(command: Command, top: str) -> str:
-    depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
+    depth = max([command.depth, *(source.path.split(b"/").count(b"..") for source in command.sources)])
     return os.path.join(top, "files", *["work"] * depth)
 
 
