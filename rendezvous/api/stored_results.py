@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterable, Iterator, Mapping
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,6 @@ from rendezvous.ledger.reader import LedgerReader
 from rendezvous.store.manifests import load_manifests
 from rendezvous.store.port import RootStore
 from swarm.client.joins import Joiner
-from swarm.client.replaced_calls import ReplacedCalls
 from swarm.client.results import MAX_CONTENT_BYTES, Result, result_of
 from swarm.content.manifest import Manifest
 from swarm.errors import ContentMismatch, MalformedInput
@@ -29,8 +28,7 @@ BATCH_BYTES: Final = 512 * 1024
 async def read_results(ledger: Ledger, store: RootStore, job: JobId) -> AsyncGenerator[list[Result]]:
     """Yield all of a job's finished tasks in batches, with their rows joined."""
     joiner = Joiner()
-    replaced = await _find_replaced_calls(ledger, job)
-    async for batch in read_batches(ledger, store, job, None, None, mark=replaced.mark):
+    async for batch in read_batches(ledger, store, job, None, None):
         yield await asyncio.to_thread(joiner.add, batch)
     remaining = joiner.drain()
     while batch := await asyncio.to_thread(next, remaining, []):
@@ -38,39 +36,16 @@ async def read_results(ledger: Ledger, store: RootStore, job: JobId) -> AsyncGen
 
 
 async def read_batches(
-    ledger: Ledger,
-    store: RootStore,
-    job: JobId,
-    status: Status | None,
-    cursor: str | None,
-    *,
-    mark: Callable[[ResultView], ResultView] = lambda view: view,
+    ledger: Ledger, store: RootStore, job: JobId, status: Status | None, cursor: str | None
 ) -> AsyncGenerator[list[Result]]:
-    async for page in _list_pages(ledger, job, status, cursor):
-        cids = [view.result for view in page if view.result is not None]
-        blocks, manifests = await load_manifests(store, cids, recover=True)  # result_of reports invalid ones
-        for views, records in _split_by_size(map(mark, page), manifests):
-            contents = blocks | await load_files(store, records, MAX_CONTENT_BYTES)
-            yield await asyncio.to_thread(_assemble, views, contents)
-
-
-async def _find_replaced_calls(ledger: Ledger, job: JobId) -> ReplacedCalls:
-    calls = ReplacedCalls()
-    async with contextlib.aclosing(_list_pages(ledger, job, Status.COMPLETED, None)) as pages:
-        async for page in pages:
-            if any(view.urls for view in page):  # a pool's job has no pages
-                break
-            await asyncio.to_thread(calls.add, page)
-    return calls
-
-
-async def _list_pages(
-    ledger: Ledger, job: JobId, status: Status | None, cursor: str | None
-) -> AsyncGenerator[Sequence[ResultView]]:
     while True:
         read_page = partial(LedgerReader.finished_tasks, job=job, cursor=cursor, limit=BATCH_SIZE, status=status)
         page = await ledger.read(read_page)
-        yield page.items
+        cids = [view.result for view in page.items if view.result is not None]
+        blocks, manifests = await load_manifests(store, cids, recover=True)  # result_of reports invalid ones
+        for views, records in _split_by_size(page.items, manifests):
+            contents = blocks | await load_files(store, records, MAX_CONTENT_BYTES)
+            yield await asyncio.to_thread(_assemble, views, contents)
         cursor = page.next
         if cursor is None:
             return

@@ -21,17 +21,17 @@ from swarm.client.address import split_key_id
 from swarm.client.connection import Connection
 from swarm.client.content import ROWS_BATCH_SIZE, ContentReader, Page, measure_result, prefetch, split_results
 from swarm.client.failover import Failover
-from swarm.client.following import WAIT_S, Follower
+from swarm.client.following import WAIT_S, Finished, Follower
 from swarm.client.job_polling import poll_job
 from swarm.client.joins import join_batches
 from swarm.client.open_jobs import OpenJobCalls
-from swarm.client.replaced_calls import ReplacedCalls, is_replaceable
 from swarm.client.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.client.schedules import ScheduleCalls
 from swarm.client.submissions import build_headers, common_fields, new_job_fields, split_tasks
+from swarm.content.calls import CODE_KIND
 from swarm.errors import MalformedInput
 from swarm.ipfs import walk
-from swarm.model import Cid, JobId, Settle, Status, TaskId
+from swarm.model import REPLACED, Cid, JobId, Settle, Status, TaskId
 from swarm.wire import (
     MAX_TASKS_PER_SUBMISSION,
     RECOVERED_HEADER,
@@ -485,8 +485,9 @@ class Client(ScheduleCalls, OpenJobCalls):
             JobPaused: A field warning paused the job.
         """
         finished = self._create_follower(job).follow_in_batches(with_blocks=not known)
-        mark = self._create_marker(job, waits=final)
-        batches = (self._reader.read_results([*map(mark, views)], known, received=blocks) for views, blocks in finished)
+        if final:
+            finished = self._wait_for_replacements(job, finished)
+        batches = (self._reader.read_results(views, known, received=blocks) for views, blocks in finished)
         yield from join_batches(split_results(batches))
 
     def pages(self, job: JobId) -> Iterator[list[Page]]:
@@ -565,22 +566,24 @@ class Client(ScheduleCalls, OpenJobCalls):
         self._sleep(delay_s)
 
     def _prefetch_results(self, job: JobId) -> Iterator[Iterator[Result]]:
-        views = map(self._create_marker(job, waits=False), self._list_results(job))
+        views = self._list_results(job)
         return prefetch(views, self._reader.read_results, batch_size=ROWS_BATCH_SIZE, closed=self._closed)
 
-    def _create_marker(self, job: JobId, *, waits: bool) -> Callable[[ResultView], ResultView]:
-        """Return a function that marks replaced results. It lists the job's results when it first needs them."""
+    def _wait_for_replacements(self, job: JobId, batches: Iterable[Finished]) -> Iterator[Finished]:
+        """Yield a followed job's results. Those of sent code wait for its end, and then have their final reasons."""
 
         @cache
-        def find_replaced() -> ReplacedCalls:
-            if waits:
-                for _ in self.watch(job):
-                    pass
-            calls = ReplacedCalls()
-            calls.add(self._list_results(job))
-            return calls
+        def find_replaced() -> dict[TaskId, ResultView]:
+            for _ in self.watch(job):
+                pass
+            return {view.task: view for view in self._list_results(job) if view.reason == REPLACED}
 
-        return lambda view: find_replaced().mark(view) if is_replaceable(view) else view
+        def update(view: ResultView) -> ResultView:
+            is_replaceable = view.kind == CODE_KIND and view.result is not None
+            return find_replaced().get(view.task, view) if is_replaceable else view
+
+        for views, blocks in batches:
+            yield Finished(list(map(update, views)), blocks)
 
     def _list_results(self, job: JobId) -> Iterator[ResultView]:
         return self._connection.paginate(f"/v1/jobs/{job}/results", ResultView)

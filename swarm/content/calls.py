@@ -23,6 +23,7 @@ from swarm.content.locations import Location
 from swarm.content.manifest import ContentRef
 from swarm.ipfs.cid import Link, is_raw, link_leaves
 from swarm.model import Cid
+from swarm.system.text.ids import FULL_ID
 from swarm.wire import Count
 from swarm.wire.tasks import MAX_AWAY_S
 from swarm.wire.workers import Resources
@@ -156,6 +157,8 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     group: Group | None = None
     #: If set, the call has a checkpoint, and its lease lasts this much longer than usual.
     away_s: Annotated[float, msgspec.Meta(gt=0, le=MAX_AWAY_S)] | None = None
+    #: An earlier task of the same calls. If it has completed, the root gives it the reason ``replaced``.
+    replaces: str | None = None
 
     @property
     def entry(self) -> str:
@@ -247,6 +250,12 @@ def read_away_s(spec: Mapping[str, Any]) -> float | None:
     """Return a call's ``away_s``. The worker fails a call whose spec is invalid."""
     away_s = spec.get("away_s")
     return float(away_s) if isinstance(away_s, int | float) and 0 < away_s <= MAX_AWAY_S else None
+
+
+def read_replaced_task(kind: str, spec: Mapping[str, Any]) -> str | None:
+    """Return the ``replaces`` of a call of sent code, if that is a task's ID."""
+    task = spec.get("replaces")
+    return task if kind == CODE_KIND and isinstance(task, str) and FULL_ID.fullmatch(task) else None
 
 
 def read_bundle(kind: str, spec: Mapping[str, Any]) -> str | None:

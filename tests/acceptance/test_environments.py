@@ -13,6 +13,7 @@ import pytest
 import swarm
 from harness.package_index import Index, list_files, write_files
 from harness.scene import PROJECT, until
+from swarm.apps.crawler.outputs.car.writer import write_archive
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
 from swarm.wire import MAX_LABELS
@@ -226,6 +227,7 @@ def test_a_table_that_is_exported_meanwhile_has_only_the_repeated_result(lab, tm
     path = f"/v1/jobs/{done.stdout.strip()}/report"
     findings = until(lambda: lab.root.api.call("GET", path).ok().get("findings"), "the root's report")
     assert [finding["code"] for finding in findings] == ["replaced"]
+    assert write_archive(lab.connect(), done.stdout.strip(), lambda cid, block: None).rows == 2
 
 
 def test_an_optional_package_that_workers_cannot_install_is_a_gap(lab, tmp_path):

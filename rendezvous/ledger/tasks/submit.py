@@ -33,8 +33,8 @@ from rendezvous.ledger.tasks.batches import record_batch
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
-from swarm.content.calls import CODE_KIND, name_function, read_away_s, read_bundle
-from swarm.model import TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
+from swarm.content.calls import CODE_KIND, name_function, read_away_s, read_bundle, read_replaced_task
+from swarm.model import REPLACED, TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
 
@@ -84,6 +84,7 @@ INSERT_BODIES: Final = Sql("""
 INSERT_BUNDLES: Final = Sql("""
     INSERT INTO job_bundles (job, cid, first_seq) VALUES (:job, :cid, :first_seq) ON CONFLICT DO NOTHING
 """)
+SET_REASON: Final = Sql("UPDATE tasks SET reason = :reason WHERE seq = :seq")
 #: Reads all parameters of ``INSERT_TASKS`` except the rank from a ``TaskRow``.
 _first_columns: Final = attrgetter(*INSERT_TASKS.names[:-1])
 _URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
@@ -309,7 +310,9 @@ def _insert(tx: Transaction, ops: Mapping[int, Submit]) -> dict[int, SubmitResul
     holders = _take_keys(new_tasks, fetch_holders(), rows)
     tx.db.write_together(rows)  # a database server executes these while the remaining rows are built
     rows.clear()
-    _create_tasks(tx, [item for item in new_tasks if item.seq not in holders], rows)
+    created = [item for item in new_tasks if item.seq not in holders]
+    _mark_replaced(tx, created)
+    _create_tasks(tx, created, rows)
     results: dict[int, list[tuple[TaskId, bool]]] = {index: [] for index in jobs}
     for item in new_tasks:
         holder = holders.get(item.seq)
@@ -502,6 +505,16 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
         rows[INSERT_BODIES].append((row.seq, body, item.digest, task.dedupe_ttl_s))
         if task.request is not None:
             rows[SAVE_REQUEST].append(build_request_row(tx, job.n, *task.request))
+
+
+def _mark_replaced(tx: Transaction, new_tasks: Sequence[_NewTask]) -> None:
+    """Keep readers from using the results of the tasks that these repeat."""
+    for item in new_tasks:
+        if replaced := read_replaced_task(item.task.kind, item.task.spec):
+            row = tx.tasks_by_id([replaced]).get(replaced)
+            if row is not None and row.job == item.job.n and row.status is Status.COMPLETED:
+                row.reason = REPLACED
+                tx.db.run(SET_REASON, seq=row.seq, reason=row.reason)
 
 
 def _record_bundles(new_tasks: Sequence[_NewTask], rows: _Rows) -> None:

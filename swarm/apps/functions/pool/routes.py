@@ -24,7 +24,7 @@ from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoded, Encoding
 from swarm.errors import ConfigurationError, GapError, MalformedInput, TaskError
-from swarm.model import Cid, Reason, RefusalCode, Status, TaskId
+from swarm.model import REPLACED, Cid, Reason, RefusalCode, Status, TaskId
 from swarm.system.text import shell
 from swarm.system.text.ids import shorten_address
 from swarm.system.text.terminal import escape_line, escape_text
@@ -203,6 +203,8 @@ class Route:
         return error
 
     def _read_value(self, result: Result, stream: Callable[[Cid], Iterator[bytes]]) -> object:
+        if result.reason == REPLACED:
+            raise MalformedInput("its pool has sent the call again, so use pool.attach() with its job")
         if result.raw_record is None or result.manifest is None or result.group is not None:
             raise MalformedInput(result.problem or "it is not a single record")
         outcome = result.manifest.outcomes[0]

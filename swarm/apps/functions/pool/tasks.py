@@ -55,7 +55,7 @@ class TaskBuilder:
         task = self._client.task(call.replaced[-1])
         return NewTask(
             kind=task.kind,
-            spec=task.spec | {"code": msgspec.to_builtins(call.route.code)},
+            spec=task.spec | {"code": msgspec.to_builtins(call.route.code), "replaces": task.id},
             meta=task.meta,
             requires=msgspec.structs.replace(task.requires, labels=self.list_labels(call.route)),
             reward_wei=str(self._options.reward_wei),

@@ -1,0 +1,39 @@
+"""The mark on a completed call that its pool has sent again."""
+
+import pytest
+
+from harness.ledger import ALICE, CID, World, check_consistency
+from swarm.content.manifest import ContentRef
+from swarm.model import REPLACED
+from tests.rendezvous.apps.functions.ledger.test_code_senders import ALLOW, ANY_SENDER, new_call
+
+
+@pytest.fixture
+def world(database):
+    world = World(database)
+    world.apply(ALLOW)
+    yield world
+    check_consistency(world)
+    world.close()
+
+
+def repeat(world, task, **options):
+    return world.submit(new_call(spec={"function": "words.count", "replaces": task}), **options)
+
+
+def test_only_a_completed_task_of_the_same_job_is_replaced(world):
+    tasks = world.submit(new_call(), new_call(), new_call(), job="pool")
+    leases = {lease.task: lease for lease in world.claim(ALICE, want=3, facts=ANY_SENDER)}
+    replaced, kept, running = tasks
+    for task in (replaced, kept):
+        world.complete(ALICE, leases[task], call_record=ContentRef(CID, 1))
+
+    repeat(world, kept)
+    for task in (replaced, running, "0" * 36, "\0", 7):
+        repeat(world, task, job="pool", job_named=True)
+
+    assert [(view.status, view.reason) for view in map(world.task, tasks)] == [
+        ("completed", REPLACED),
+        ("completed", None),
+        ("active", None),
+    ]
