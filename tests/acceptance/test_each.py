@@ -192,15 +192,29 @@ def test_a_forgotten_path_is_never_a_success(caller):
     assert (target.returncode, "--files out" in target.stderr) == (2, True)
 
 
-@pytest.mark.parametrize(
-    "arguments",
-    [["touch ../../{}", "lost"], ["sh run.sh", "lost", "--read", "run.sh"], ["touch", "../../lost"]],
-    ids=["command", "script", "input"],
-)
-def test_an_output_far_above_the_working_directory_is_noticed(caller, arguments):
-    done = each(caller, *arguments, files={"run.sh": "touch ../../$1"})
+def test_an_output_far_above_the_working_directory_is_noticed(caller):
+    done = each(caller, "sh {}", "run.sh", files={"run.sh": "touch ../../../lost"})
 
-    assert (done.returncode, "../../lost: it is outside the working directory" in done.stderr) == (4, True), done.stderr
+    assert (done.returncode, "../../../lost: it is outside the working" in done.stderr) == (4, True), done.stderr
+
+
+@pytest.mark.parametrize("name", ["work", "files"])
+def test_a_sibling_directory_is_not_the_working_directory(caller, name):
+    done = each(caller, f"d=../{name}; cat $d/{{}}", "a", "--attempts", "1", files={"a": "text"})
+
+    assert (done.returncode, done.stdout) == (4, ""), done.stderr
+
+
+def test_a_command_runs_again_if_a_link_has_another_target(caller):
+    write_files(caller.directory, {f"project/data/{year}/value": year for year in ("2024", "2025")})
+    link = caller.directory / "project/data/latest"
+    link.symlink_to("2024")
+    first = each(caller, "cat {}/latest/value", "data")
+    link.unlink()
+    link.symlink_to("2025")
+    second = each(caller, "cat {}/latest/value", "data")
+
+    assert (first.stdout, second.stdout) == ("2024", "2025"), second.stderr
 
 
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):

@@ -37,7 +37,6 @@ _LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
 _LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _PATH: Final = re.compile(r"[\w./+-]+")
-_PARENTS: Final = re.compile(r"(?:\.\./)+")
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
 
@@ -84,7 +83,6 @@ class Plan:
         is_single = set(template.text).isdisjoint(";&|()\n") and template.text.split()[0] in self.programs
         self._prefix: Final = "exec " if is_single else ""
         scripts = " ".join([template.text, *map(read_script, self.common)])
-        self._depth: Final = _measure_depth(scripts)
         names = {*_NAME.findall(scripts), *self.programs}
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
         self.variables: Final = {name: _read_variable(name) for name in variables}
@@ -137,7 +135,6 @@ class Plan:
             accepts_gaps=self.accepts_gaps,
             is_compared=self._is_compared,
             planned_ns=time.time_ns(),
-            depth=self._depth + _measure_depth(argument),
         )
 
     def check_command(self, command: Command, is_replaceable: Callable[[str], bool]) -> None:
@@ -253,10 +250,6 @@ def _select_outermost(paths: Sequence[str]) -> list[str]:
     return [path for path in sorted(set(paths)) if not find_root(os.path.dirname(path), paths)]
 
 
-def _measure_depth(text: str) -> int:
-    return max((parents.count("/") for parents in _PARENTS.findall(text)), default=0)
-
-
 def _is_own_file(name: str) -> bool:
     return not os.path.isabs(name) and os.path.isfile(name)
 
@@ -299,22 +292,23 @@ def _refuse_secret_text(text: bytes, subject: str) -> None:
 
 def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
     for top in paths:
-        for path in sorted(_list_below(top)) if os.path.isdir(top) else [top]:
+        for path in _list_below(top) if os.path.isdir(top) else [top]:
             status = os.stat(path, follow_symlinks=os.path.exists(path))  # a link may be broken
             yield path, status.st_size, status.st_mtime_ns
 
 
 def _list_below(top: str) -> Iterator[str]:
-    """Yield the files within a directory. Links are followed, but no directory is read twice."""
+    """Yield the files within a directory in order. Links are followed, but a repeated directory is only named."""
     visited = set()
     for parent, directories, names in os.walk(top, followlinks=True):
         real = os.path.realpath(parent)
         if real in visited:
             directories.clear()
+            yield os.path.relpath(real)
             continue
         visited.add(real)
         directories.sort()
-        yield from (f"{parent}/{name}" for name in names)
+        yield from (f"{parent}/{name}" for name in sorted(names))
 
 
 def _digest(value: object) -> str:

@@ -30,6 +30,8 @@ _MAX_INLINE_BYTES: Final = 8_000
 _MAX_ERROR_BYTES: Final = 2_000
 #: The shell's exit code for a program that it cannot find.
 _NOT_FOUND: Final = 127
+#: A file that a command writes up to this many levels above its working directory is noticed.
+_WATCHED_LEVELS: Final = 3
 #: The directories of the last command's large outputs, which the worker reads after that call has returned.
 _returned: Final[list[str]] = []
 
@@ -82,8 +84,6 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_checkpoint: bool = False
     #: The time at which its run has read the inputs. Its outputs do not replace those of a later run.
     planned_ns: int = 0
-    #: The most levels above its working directory that it names. A file that it writes there must be noticed.
-    depth: int = 0
 
 
 class CommandFailed(Exception):
@@ -125,6 +125,7 @@ def _resume(command: Command, uploads: Sequence[Path], checkpoint: Path) -> Outc
                 sync_file(file.fileno())
         write_private(record, json.dumps(inputs).encode())
     os.environ[CHECKPOINT_VARIABLE] = str(state)  # this process runs no other call
+    os.environ["PYTHONUNBUFFERED"] = "1"  # an interruption would discard the output of finished steps
     inputs = {path: tuple(stamp) for path, stamp in json.loads(record.read_bytes()).items()}
     return _run_in(command, str(top), inputs, File)
 
@@ -172,8 +173,8 @@ def check_hidden(path: str) -> str | None:
 
 
 def _locate_working_directory(command: Command, top: str) -> str:
-    depth = max([command.depth, *(source.path.split(b"/").count(b"..") for source in command.sources)])
-    return os.path.join(top, "files", *["work"] * depth)
+    depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
+    return os.path.join(top, *["swarm-level"] * (_WATCHED_LEVELS + depth))  # no project's directory has this name
 
 
 def _prepare_files(command: Command, uploads: Sequence[Path], top: str) -> Stamps:

@@ -80,7 +80,7 @@ class _EachCommand(Command):
 @click.option(
     "--checkpoint",
     is_flag=True,
-    help="Keep each command's files and its $SWARM_CHECKPOINT across restarts.",
+    help="Resume an interrupted command with its files, if it has saved a state in $SWARM_CHECKPOINT.",
 )
 @click.option(
     "--away", metavar="DURATION", help="With --checkpoint, wait this long for an absent worker.  [default: 1h]"
