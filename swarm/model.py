@@ -231,7 +231,7 @@ CRAWL_KIND: Final = "crawl-page"
 DUPLICATE: Final = "duplicate"
 #: The task completed, but it was redirected to a URL that the crawl's rules reject. Its rows are omitted.
 OUT_OF_SCOPE: Final = "out_of_scope"
-#: The task completed, but its pool sent its calls again. Its rows are omitted.
+#: The task's pool has sent its calls again. Its rows are omitted, and it cannot be retried.
 REPLACED: Final = "replaced"
 #: Completed tasks with these reasons yield no rows.
 DISCARDED: Final = frozenset({DUPLICATE, OUT_OF_SCOPE, REPLACED})

@@ -157,7 +157,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     group: Group | None = None
     #: If set, the call has a checkpoint, and its lease lasts this much longer than usual.
     away_s: Annotated[float, msgspec.Meta(gt=0, le=MAX_AWAY_S)] | None = None
-    #: An earlier task of the same calls. If it has completed, the root gives it the reason ``replaced``.
+    #: An earlier task of the same calls. If it has completed or failed, the root gives it the reason ``replaced``.
     replaces: str | None = None
 
     @property

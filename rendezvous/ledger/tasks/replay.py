@@ -10,13 +10,16 @@ from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import set_report
 from rendezvous.ledger.tasks.spot_checks import discard_held_results
 from rendezvous.ledger.tasks.submit import holders_of, take_key
-from swarm.model import Actor, Refusal, RefusalCode, Status, Transition
+from swarm.model import REPLACED, Actor, Refusal, RefusalCode, Status, Transition
 
 DEDUPE_KEY: Final = Sql("SELECT dedupe FROM task_bodies WHERE seq = :seq")
 
 
 def replay_task(tx: Transaction, row: TaskRow, by: Actor, *, who: str | None = None) -> Refusal | None:
     """Requeue a dead letter with fresh attempts and a new funding generation, if the job's limits allow that."""
+    if row.reason == REPLACED:
+        message = "the task can't be replayed: its pool has sent the call again"
+        return Refusal(RefusalCode.WRONG_STATUS, message, details={"status": row.status.value})
     tx.write()  # its failure, which may be in this transaction, refunds the previous generation
     refusal = tx.rule_cache.check_code_sender(row.requirements.kind, row.owner) or _reclaim_dedupe_key(tx, row)
     if refusal is None and row.reward_wei != "0":

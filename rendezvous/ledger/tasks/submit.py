@@ -508,11 +508,11 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
 
 
 def _mark_replaced(tx: Transaction, new_tasks: Sequence[_NewTask]) -> None:
-    """Keep readers from using the results of the tasks that these repeat."""
+    """Mark the tasks that these repeat, so that their results are not used and they are not retried."""
     for item in new_tasks:
         if replaced := read_replaced_task(item.task.kind, item.task.spec):
             row = tx.tasks_by_id([replaced]).get(replaced)
-            if row is not None and row.job == item.job.n and row.status is Status.COMPLETED:
+            if row is not None and row.job == item.job.n and row.status in (Status.COMPLETED, Status.FAILED):
                 row.reason = REPLACED
                 tx.db.run(SET_REASON, seq=row.seq, reason=row.reason)
 

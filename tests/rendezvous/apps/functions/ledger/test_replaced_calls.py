@@ -1,4 +1,4 @@
-"""The mark on a completed call that its pool has sent again."""
+"""The mark on a finished call that its pool has sent again."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def repeat(world, task, **options):
     return world.submit(new_call(spec={"function": "words.count", "replaces": task}), **options)
 
 
-def test_only_a_completed_task_of_the_same_job_is_replaced(world):
+def test_only_a_finished_task_of_the_same_job_is_replaced(world):
     tasks = world.submit(new_call(), new_call(), new_call(), job="pool")
     leases = {lease.task: lease for lease in world.claim(ALICE, want=3, facts=ANY_SENDER)}
     replaced, kept, running = tasks
@@ -37,3 +37,14 @@ def test_only_a_completed_task_of_the_same_job_is_replaced(world):
         ("completed", None),
         ("active", None),
     ]
+
+
+def test_a_failed_task_that_is_replaced_is_not_retried(world):
+    replaced, kept = world.submit(new_call(), new_call(), job="pool")
+    for lease in world.claim(ALICE, want=2, facts=ANY_SENDER):
+        world.fail(ALICE, lease, "executor_error", retryable=False)
+    repeat(world, replaced, job="pool", job_named=True)
+
+    refusal, status = world.replay(replaced, kept)
+
+    assert (refusal.message, status) == ("the task can't be replayed: its pool has sent the call again", "pending")
