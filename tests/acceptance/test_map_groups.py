@@ -12,6 +12,7 @@ import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import PROJECT, Scene, until
+from swarm.apps.functions.pool.feed import _MAX_ARGUMENT_BYTES
 from swarm.client import Client
 from swarm.errors import ConfigurationError, GapError, TaskError
 
@@ -165,7 +166,8 @@ def test_detaching_replaces_a_stuck_group_and_loses_no_call(root, client, functi
 
 
 def test_retried_group_repeats_only_the_call_that_has_failed(root, client, functions, tmp_path):
-    actions = dict.fromkeys(range(ODD, ODD + 60), "flaky")
+    # Only a group's first call fails its task, and a large argument is the last of its group.
+    actions = {ODD - 1: "x" * _MAX_ARGUMENT_BYTES} | dict.fromkeys(range(ODD, ODD + 60), "flaky")
     with swarm.Pool(client=client) as pool:
         start(pool, functions.square, actions, tmp_path)
     failed = list(client.tasks(job=pool.job, status="failed"))
