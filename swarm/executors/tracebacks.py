@@ -30,6 +30,7 @@ _MAX_SEARCHED_CHARS: Final = 4 * MAX_DETAIL_CHARS
 #: The modules that call an executor, whose frames say nothing about its error.
 _CALLERS: Final = re.compile(
     r"swarm\.(worker\.execute|executors\.(families|function)|apps\.functions\.child|apps\.programs\.[\w.]+)"
+    r"|swarm\.apps\.each\.running"
     r"|(trio|outcome)(\..*)?|asyncio\.(base_)?events"
 )
 #: The directories of an absolute path. They may contain spaces if the path is quoted.

@@ -63,7 +63,7 @@ def test_a_directory_keeps_its_modes_and_times(user):
 def test_a_repeated_run_has_only_what_has_failed_or_changed(user):
     project = user.directory / "project"
     write_files(project, {"in/a": "1\n", "in/b": "bad\n", "in/c": "3\n", "in/d": "4\n", "ref/unit": "kg\n"})
-    command = "if grep bad {} >&2; then exit 3; fi; cat {} ref/unit > out/{/}; od -An -N8 -tx8 /dev/urandom"
+    command = "echo >&2; if grep bad {} >&2; then exit 3; fi; cat {} ref/unit > out/{/}; od -An -N8 -tx8 /dev/urandom"
     arguments = [command, "in/a", "in/b", "in/c", "in/d", "--files", "out", "--read", "ref"]
 
     first = each(user, *arguments)
@@ -231,14 +231,15 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     again = each(caller, *arguments, PATH=path)
     shutil.rmtree(caller.directory / ".cache/task-swarm/each")
     first = caller.run(SWARM, "results", job, "--into", "saved")
-    states = sorted(task.status for task in caller.client.tasks(job=next(caller.client.jobs()).id))
+    states = sorted((task.status, task.detail) for task in caller.client.tasks(job=next(caller.client.jobs()).id))
     (lab.granted / "b.ready").touch()
     caller.run(SWARM, "retry", job)
     second = caller.run(SWARM, "results", job, "--into", "saved")
 
     assert f"swarm results {job} --into ." in again.stderr
     assert f"{job} --into ." in caller.run(SWARM, "results", job).stderr
-    assert (first.returncode, first.stdout, states) == (4, "1\n", ["completed", "failed"]), first.stderr
+    assert (first.returncode, first.stdout) == (4, "1\n"), first.stderr
+    assert states == [("completed", None), ("failed", "CommandFailed: exit code 5")]
     assert "failed: b.txt: exit code 5" in first.stderr
     assert (second.returncode, second.stdout) == (0, "1\n2\n"), second.stderr
     assert read_files(caller.directory / "saved/out") == {"a.txt": b"A", "b.txt": b"B" * 20_000}

@@ -257,7 +257,7 @@ def _run_script(command: Command, directory: str, output_path: str) -> bytes:
         )
         start = error_output.seek(max(0, error_output.seek(0, os.SEEK_END) - _MAX_ERROR_BYTES))
         errors = (b"[...]" if start else b"") + error_output.read()
-    text = errors.decode(errors="replace").rstrip()
+    text = errors.decode(errors="replace").strip()
     if code == _NOT_FOUND and text.endswith("not found"):
         raise MissingProgram(": ".join(text.rpartition("\n")[2].split(": ")[-2:]))
     if code:
