@@ -125,7 +125,6 @@ def _resume(command: Command, uploads: Sequence[Path], checkpoint: Path) -> Outc
                 sync_file(file.fileno())
         write_private(record, json.dumps(inputs).encode())
     os.environ[CHECKPOINT_VARIABLE] = str(state)  # this process runs no other call
-    os.environ["PYTHONUNBUFFERED"] = "1"  # an interruption would discard the output of finished steps
     inputs = {path: tuple(stamp) for path, stamp in json.loads(record.read_bytes()).items()}
     return _run_in(command, str(top), inputs, File)
 

@@ -1,7 +1,5 @@
 """The files with which a command that has a checkpoint starts again."""
 
-import sys
-
 import msgspec
 import pytest
 
@@ -10,7 +8,6 @@ from swarm.apps.each.running import Command, CommandFailed, run_command
 
 def run(script, checkpoint, monkeypatch):
     monkeypatch.setenv("SWARM_CHECKPOINT", str(checkpoint))
-    monkeypatch.setenv("PYTHONUNBUFFERED", "")
     fields = {"number": 1, "argument": b"", "slot": "a" * 32, "version": "1", "variables": {}, "roots": (b".",)}
     return run_command("", msgspec.msgpack.encode(Command(script=script, has_checkpoint=True, **fields)), [])
 
@@ -23,11 +20,3 @@ def test_earlier_output_is_kept_only_with_a_state(tmp_path, monkeypatch, saving,
     outcome = run(b"echo 2 | tee -a log", tmp_path, monkeypatch)
 
     assert outcome == (expected, b"", [(b"log", expected, False)])
-
-
-def test_a_python_program_keeps_the_output_that_it_has_not_flushed(tmp_path, monkeypatch):
-    killed = f"touch $SWARM_CHECKPOINT/step; {sys.executable} -c 'import os; print(1); os.kill(os.getpid(), 9)'"
-    with pytest.raises(CommandFailed):
-        run(killed.encode(), tmp_path, monkeypatch)
-
-    assert run(b"echo 2", tmp_path, monkeypatch) == (b"1\n2\n", b"", [])
