@@ -193,9 +193,11 @@ def test_a_forgotten_path_is_never_a_success(caller):
 
 
 def test_an_output_far_above_the_working_directory_is_noticed(caller):
-    done = each(caller, "sh {}", "run.sh", files={"run.sh": "touch ../../../lost"})
+    path = "../" * len((caller.directory / "project").parents) + "lost"
 
-    assert (done.returncode, "../../../lost: it is outside the working" in done.stderr) == (4, True), done.stderr
+    done = each(caller, "sh {}", "run.sh", files={"run.sh": f"touch {path}"})
+
+    assert (done.returncode, f"{path}: it is outside" in done.stderr) == (4, True), done.stderr
 
 
 @pytest.mark.parametrize("name", ["work", "files"])

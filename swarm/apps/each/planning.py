@@ -75,6 +75,7 @@ class Plan:
         self._is_compared: Final = is_compared
         self._roots: Final = sorted(set(map(os.path.relpath, files)))
         self._read: Final = sorted(set(map(os.path.relpath, read)))
+        self._depth: Final = len(Path.cwd().parents)
         self._check_paths()
         own = [os.path.normpath(name) for name in template.programs if "/" in name and _is_own_file(name)]
         self.common: Final = _select_outermost([*self._read, *own])
@@ -135,6 +136,7 @@ class Plan:
             accepts_gaps=self.accepts_gaps,
             is_compared=self._is_compared,
             planned_ns=time.time_ns(),
+            depth=self._depth,
         )
 
     def check_command(self, command: Command, is_replaceable: Callable[[str], bool]) -> None:

@@ -30,8 +30,6 @@ _MAX_INLINE_BYTES: Final = 8_000
 _MAX_ERROR_BYTES: Final = 2_000
 #: The shell's exit code for a program that it cannot find.
 _NOT_FOUND: Final = 127
-#: A file that a command writes up to this many levels above its working directory is noticed.
-_WATCHED_LEVELS: Final = 3
 #: The directories of the last command's large outputs, which the worker reads after that call has returned.
 _returned: Final[list[str]] = []
 
@@ -84,6 +82,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     has_checkpoint: bool = False
     #: The time at which its run has read the inputs. Its outputs do not replace those of a later run.
     planned_ns: int = 0
+    #: The number of directories above the user's. It gets as many, so that a file in any of them is noticed.
+    depth: int = 0
 
 
 class CommandFailed(Exception):
@@ -172,8 +172,9 @@ def check_hidden(path: str) -> str | None:
 
 
 def _locate_working_directory(command: Command, top: str) -> str:
-    depth = max((source.path.split(b"/").count(b"..") for source in command.sources), default=0)
-    return os.path.join(top, *["swarm-level"] * (_WATCHED_LEVELS + depth))  # no project's directory has this name
+    climbs = (source.path.split(b"/").count(b"..") for source in command.sources)
+    depth = max(1, command.depth, *climbs)
+    return os.path.join(top, *["swarm-level"] * depth)  # no project's directory has this name
 
 
 def _prepare_files(command: Command, uploads: Sequence[Path], top: str) -> Stamps:
