@@ -5,6 +5,7 @@ import itertools
 import os
 import shutil
 import sqlite3
+import subprocess
 from contextlib import closing
 
 import pytest
@@ -207,16 +208,41 @@ def test_a_sibling_directory_is_not_the_working_directory(caller, name):
     assert (done.returncode, done.stdout) == (4, ""), done.stderr
 
 
-def test_a_command_runs_again_if_a_link_has_another_target(caller):
+def test_a_command_runs_again_after_any_change_within_a_directory(caller):
     write_files(caller.directory, {f"project/data/{year}/value": year for year in ("2024", "2025")})
-    link = caller.directory / "project/data/latest"
-    link.symlink_to("2024")
-    first = each(caller, "cat {}/latest/value", "data")
-    link.unlink()
-    link.symlink_to("2025")
-    second = each(caller, "cat {}/latest/value", "data")
+    data = caller.directory / "project/data"
+    changes = [
+        "ln -s 2024 latest; ln -s 2024/value value; touch -d @0 */value; chmod 600 2024/value",
+        "ln -sfn 2025 latest",
+        "ln -sf 2025/value value",
+        "mv latest newest",
+        "mkdir empty",
+        "chmod 640 2024/value",
+    ]
 
-    assert (first.stdout, second.stdout) == ("2024", "2025"), second.stderr
+    def run_after(change):
+        subprocess.run(["/bin/sh", "-c", f"chmod 600 2025/value; {change}"], cwd=data, check=True)
+        return each(caller, "cd {}; echo * $(cat *est/value value) $(stat -c %a 2024/value)", "data").stdout
+
+    assert list(map(run_after, changes)) == [
+        "2024 2025 latest value 20242024 600\n",
+        "2024 2025 latest value 20252024 600\n",
+        "2024 2025 latest value 20252025 600\n",
+        "2024 2025 newest value 20252025 600\n",
+        "2024 2025 empty newest value 20252025 600\n",
+        "2024 2025 empty newest value 20252025 640\n",
+    ]
+
+
+def test_a_command_runs_again_if_a_script_within_a_directory_reads_another_value(caller):
+    files = {"lib/first.sh": "sh ./lib/second.sh $1", "lib/second.sh": "echo $UNIT $1", "lib/other.sh": "echo $OTHER"}
+    write_files(caller.directory / "project", files)
+    values = [("kg", "1"), ("lb", "1"), ("lb", "2")]
+
+    runs = [each(caller, "sh lib/first.sh {}", "3", "--read", "lib", UNIT=unit, OTHER=other) for unit, other in values]
+
+    assert [done.stdout for done in runs] == ["kg 3\n", "lb 3\n", "lb 3\n"]
+    assert ["Unchanged" in done.stderr for done in runs] == [False, False, True]
 
 
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):

@@ -83,7 +83,7 @@ class Plan:
         # The shell need not fork for a single program. A built-in command is not among the programs.
         is_single = set(template.text).isdisjoint(";&|()\n") and template.text.split()[0] in self.programs
         self._prefix: Final = "exec " if is_single else ""
-        scripts = " ".join([template.text, *map(read_script, self.common)])
+        scripts = _join_scripts(template.text, [*self._read, *own])
         names = {*_NAME.findall(scripts), *self.programs}
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
         self.variables: Final = {name: _read_variable(name) for name in variables}
@@ -252,6 +252,18 @@ def _select_outermost(paths: Sequence[str]) -> list[str]:
     return [path for path in sorted(set(paths)) if not find_root(os.path.dirname(path), paths)]
 
 
+def _join_scripts(text: str, sent: Sequence[str]) -> str:
+    """Return a command's text with that of its scripts. One within a directory counts only if something names it."""
+    texts = [text, *map(read_script, sent)]
+    seen = set(sent)
+    for one in texts:  # the loop also reaches the texts that it adds
+        for path in map(os.path.normpath, _PATH.findall(one)):
+            if path not in seen and find_root(path, sent):
+                seen.add(path)
+                texts.append(read_script(path))
+    return " ".join(texts)
+
+
 def _is_own_file(name: str) -> bool:
     return not os.path.isabs(name) and os.path.isfile(name)
 
@@ -296,17 +308,19 @@ def _list_stamps(paths: Iterable[str]) -> Iterator[object]:
     for top in paths:
         for path in _list_below(top) if os.path.isdir(top) else [top]:
             status = os.stat(path, follow_symlinks=os.path.exists(path))  # a link may be broken
-            yield path, status.st_size, status.st_mtime_ns
+            target = os.readlink(path) if os.path.islink(path) else None
+            content = None if stat.S_ISDIR(status.st_mode) else (status.st_size, status.st_mtime_ns)
+            yield path, target, status.st_mode, content
 
 
 def _list_below(top: str) -> Iterator[str]:
-    """Yield the files within a directory in order. Links are followed, but a repeated directory is only named."""
+    """Yield a directory and everything within it, in order. Links are followed, but no directory is read twice."""
     visited = set()
     for parent, directories, names in os.walk(top, followlinks=True):
+        yield parent
         real = os.path.realpath(parent)
         if real in visited:
             directories.clear()
-            yield os.path.relpath(real)
             continue
         visited.add(real)
         directories.sort()
