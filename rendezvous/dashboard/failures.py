@@ -11,7 +11,7 @@ from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import MAX_COUNT, DeadLetters
 from swarm.content.capture import NO_ROUTE
-from swarm.model import Reason, Refusal, TaskId
+from swarm.model import REPLACED, Reason, Refusal, TaskId
 from swarm.system.text.counts import number_of
 
 PAGE_SIZE: Final = 50
@@ -55,6 +55,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",
     Reason.REFUTED: "The results were malformed or did not match the stored pages. Retry with other workers.",
     Reason.DISPUTED: "Workers returned different results. If the function is deterministic, retry with more workers.",
+    REPLACED: "The pool has sent these calls again, so they need no retry.",
     Reason.BY_HAND: "An operator marked these tasks as failed.",
     "render_timeout": "The pages' scripts never finished. Try the pages without rendering.",
     "render_crash": "The browser crashed or did not start. See the worker's log, then retry.",

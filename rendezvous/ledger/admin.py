@@ -33,14 +33,13 @@ from rendezvous.ledger.state.rules import ANTI_AFFINITY, OPERATION
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import not_found
 from rendezvous.ledger.tasks.batches import end_submissions
-from rendezvous.ledger.tasks.call_checks import forfeit_disputed_runs
+from rendezvous.ledger.tasks.cancel import cancel_task
 from rendezvous.ledger.tasks.failures import expire_lease, fail, release_task
 from rendezvous.ledger.tasks.quarantine import requeue_held
-from rendezvous.ledger.tasks.renewals import compute_usual_end
 from rendezvous.ledger.tasks.replay import replay_task
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from rendezvous.ledger.tasks.unstarted import StartCheck
-from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId, Transition
+from swarm.model import TERMINAL, Actor, Refusal, RefusalCode, Status, TaskId
 
 #: The number of task IDs listed in one audit log entry. Each task's history also records the action.
 MAX_LOGGED_TASKS: Final = 3
@@ -320,13 +319,7 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
             return row.status
         if row.status in TERMINAL:
             return _wrong_status(row, "cancelled")
-        if row.status is not Status.ACTIVE or row.reward_wei == "0":
-            row.lease_until = None
-        else:  # the deadline for a result that is in flight, and so for the refund
-            row.lease_until = compute_usual_end(tx, row)
-        row.wake_at = None
-        forfeit_disputed_runs(tx, row)
-        tx.transition(row, Transition.CANCEL, Status.CANCELLED, _actor(op.owner), who=_operator(op))
+        cancel_task(tx, row, _actor(op.owner), who=_operator(op))
         return row.status
 
     if op.job is not None:

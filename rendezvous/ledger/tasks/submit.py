@@ -30,11 +30,12 @@ from rendezvous.ledger.state.request_options import SAVE_REQUEST, build_request_
 from rendezvous.ledger.state.storage_limits import check_room, measure_task
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.batches import record_batch
+from rendezvous.ledger.tasks.cancel import cancel_task
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
 from swarm.content.calls import CODE_KIND, name_function, read_away_s, read_bundle, read_replaced_task
-from swarm.model import REPLACED, TERMINAL, JobId, Refusal, RefusalCode, Settle, Status, TaskId
+from swarm.model import REPLACED, TERMINAL, Actor, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
 
@@ -508,11 +509,15 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
 
 
 def _mark_replaced(tx: Transaction, new_tasks: Sequence[_NewTask]) -> None:
-    """Mark the tasks that these repeat, so that their results are not used and they are not retried."""
+    """Cancel or mark the tasks that these repeat, so that they neither run again nor add a second result."""
     for item in new_tasks:
         if replaced := read_replaced_task(item.task.kind, item.task.spec):
             row = tx.tasks_by_id([replaced]).get(replaced)
-            if row is not None and row.job == item.job.n and row.status in (Status.COMPLETED, Status.FAILED):
+            if row is None or row.job != item.job.n:
+                continue
+            if row.status not in TERMINAL:  # someone has retried it since the pool saw it fail
+                cancel_task(tx, row, Actor.REQUESTER)
+            elif row.status is not Status.CANCELLED:
                 row.reason = REPLACED
                 tx.db.run(SET_REASON, seq=row.seq, reason=row.reason)
 

@@ -1,4 +1,4 @@
-"""The mark on a finished call that its pool has sent again."""
+"""The fate of a call that its pool has sent again."""
 
 import pytest
 
@@ -21,7 +21,7 @@ def repeat(world, task, **options):
     return world.submit(new_call(spec={"function": "words.count", "replaces": task}), **options)
 
 
-def test_only_a_finished_task_of_the_same_job_is_replaced(world):
+def test_only_a_task_of_the_same_job_is_replaced(world):
     tasks = world.submit(new_call(), new_call(), new_call(), job="pool")
     leases = {lease.task: lease for lease in world.claim(ALICE, want=3, facts=ANY_SENDER)}
     replaced, kept, running = tasks
@@ -35,7 +35,7 @@ def test_only_a_finished_task_of_the_same_job_is_replaced(world):
     assert [(view.status, view.reason) for view in map(world.task, tasks)] == [
         ("completed", REPLACED),
         ("completed", None),
-        ("active", None),
+        ("cancelled", None),
     ]
 
 
@@ -48,3 +48,14 @@ def test_a_failed_task_that_is_replaced_is_not_retried(world):
     refusal, status = world.replay(replaced, kept)
 
     assert (refusal.message, status) == ("the task can't be replayed: its pool has sent the call again", "pending")
+
+
+def test_a_task_that_is_retried_before_its_replacement_arrives_does_not_run_again(world):
+    (retried,) = world.submit(new_call(), job="pool")
+    (lease,) = world.claim(ALICE, want=1, facts=ANY_SENDER)
+    world.fail(ALICE, lease, "executor_error", retryable=False)
+    world.replay(retried)
+
+    replacements = repeat(world, retried, job="pool", job_named=True)
+
+    assert [lease.task for lease in world.claim(ALICE, want=2, facts=ANY_SENDER)] == list(replacements)
