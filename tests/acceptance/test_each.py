@@ -193,6 +193,17 @@ def test_a_forgotten_path_is_never_a_success(caller):
     assert (target.returncode, "--files out" in target.stderr) == (2, True)
 
 
+def test_a_new_file_in_a_directory_of_the_users_needs_that_directory(caller):
+    (caller.directory / "project/out").mkdir(parents=True)
+    arguments = ["echo {} | sed s/a/b/ | tee out/{} | cat", "a"]
+
+    forgotten = each(caller, *arguments)
+    named = each(caller, *arguments, "--files", "out")
+
+    assert (forgotten.returncode, "--files out" in forgotten.stderr) == (2, True)
+    assert (named.returncode, read_files(caller.directory / "project/out")) == (0, {"a": b"b\n"}), named.stderr
+
+
 def test_an_output_far_above_the_working_directory_is_noticed(caller):
     path = "../" * len((caller.directory / "project").parents) + "lost"
 

@@ -161,7 +161,7 @@ class Plan:
                 self._check_absolute(os.path.normpath(name))
             elif os.path.isfile(name) or (os.path.isdir(name) and ("." in name or "/" in name)):
                 self._check_relative(os.path.normpath(name), paths, is_replaceable)
-            elif word in self.template.targets and "mkdir" not in self.programs:
+            elif word in self.template.targets or os.path.isdir(os.path.dirname(name)):
                 self._check_target(os.path.normpath(name), paths)
 
     def _check_databases(self, paths: Sequence[str]) -> None:
@@ -173,10 +173,12 @@ class Plan:
 
     def _check_target(self, path: str, sent: Sequence[str]) -> None:
         directory = os.path.dirname(path)
+        if not directory or "$" in path or "mkdir" in self.programs:
+            return
         is_parent = any(find_root(one, [directory]) for one in (*sent, *self._roots))
-        if directory and "$" not in path and not (is_parent or find_root(directory, sent) or self._is_output(path)):
-            hint = f"to save what it writes there, add --files {quote(directory)}"
-            raise GapError(f"the command writes {quote(path)}, but does not get that directory", hint=hint)
+        if not (is_parent or find_root(directory, sent) or self._is_output(path)):
+            hint = f"to save what it writes there, add --files {quote(directory)}\n{_ACCEPT_HINT}"
+            raise GapError(f"the command names {quote(path)}, but does not get that directory", hint=hint)
 
     def _is_output(self, path: str) -> bool:
         return "." in self._roots or find_root(path, self._roots) is not None
