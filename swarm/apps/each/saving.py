@@ -19,7 +19,11 @@ from swarm.ipfs.file_archive import is_valid_path
 from swarm.system.text.shell import quote
 
 _EXECUTABLE: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
-_MISSING_PATH: Final = re.compile(rb"([\w./+-]{1,200})(?:'|\xe2\x80\x99)?: No such file")
+_COMPLAINT: Final = re.compile(
+    r"(?i)no such file|not (found|exist)|(could|can) ?(not|['\u2019]t|n['\u2019]t)|(unable|failed) to"
+)
+#: A word without a dot or a slash could be the name of a file by chance.
+_PATH: Final = re.compile(r"[\w./+-]{0,200}[./][\w+-]{1,200}|[\w+-]{1,200}(?=['\u2019]?: No such file)")
 
 
 class OutputRefused(Exception):
@@ -80,11 +84,14 @@ def _read_outcome(outcome: object) -> tuple[Content, bytes, dict[str, tuple[Cont
 
 
 def _find_missed_path(command: Command, errors: bytes, directory: Path) -> str | None:
-    """Return a path of the user's that a command's error output reports as missing."""
+    """Return a path of the user's that a command has not got, and of which its error output complains."""
+    sources = [os.fsdecode(source.path) for source in command.sources]
     roots = list(map(os.fsdecode, command.roots))
-    for path in map(os.fsdecode, _MISSING_PATH.findall(errors)):
-        is_output = "." in roots or find_root(os.path.normpath(path), roots)
-        if not (os.path.isabs(path) or is_output) and os.path.exists(directory / path):
+    complaints = filter(_COMPLAINT.search, os.fsdecode(errors).splitlines())
+    for path in map(os.path.normpath, _PATH.findall(" ".join(complaints))):
+        is_parent = any(find_root(one, [path]) for one in (*sources, *roots))
+        is_provided = is_parent or "." in roots or find_root(path, [*sources, *roots])
+        if not (os.path.isabs(path) or is_provided) and os.path.exists(directory / path):
             return path
     return None
 

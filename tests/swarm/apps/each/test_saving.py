@@ -125,3 +125,40 @@ def test_the_named_directory_may_be_a_link(journal, tmp_path):
     save(journal, add(journal, 1, root=b"large"), {b"large/new": b"x"})
 
     assert sorted(os.listdir(tmp_path / "elsewhere")) == ["kept", "new"]
+
+
+def save_with_errors(journal, errors):
+    write_files(journal.directory, dict.fromkeys(["art/café.png", "data", "README.md", "in.mp4"], ""))
+    command = msgspec.structs.replace(add(journal, 1), sources=(Source(b"in.mp4", None, 0o644, 0, is_shared=False),))
+    save_outcome(journal, command, "task", (b"", errors.encode(), []), overwrites=False)
+
+
+@pytest.mark.parametrize(
+    ("errors", "path"),
+    [
+        ("cat: data: No such file or directory", "data"),
+        ("ls: cannot access \u2018data\u2019: No such file or directory", "data"),
+        ("[WARNING] Could not fetch resource art/café.png: replacing image with description", "art/café.png"),
+        ("started\nWarning: can't open ./README.md.\nfinished", "README.md"),
+        ("LaTeX Warning: File `art/café.png' not found on input line 3.", "art/café.png"),
+    ],
+)
+def test_a_complaint_about_a_file_that_only_the_user_has_is_a_failure(journal, errors, path):
+    with pytest.raises(OutputRefused, match=f"add --read '?{path}"):
+        save_with_errors(journal, errors)
+
+
+@pytest.mark.parametrize(
+    "errors",
+    [
+        "see README.md\ncould not use the GPU",
+        "could not find any data",
+        "cannot decode a frame of in.mp4",
+        "cannot stat out/mine, or ./out",
+        "cannot open other.txt, /etc/passwd or ./",
+    ],
+)
+def test_other_error_output_is_no_failure(journal, errors):
+    save_with_errors(journal, errors)
+
+    assert journal.find_next(0).errors == errors.encode()
