@@ -280,8 +280,22 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     assert (first.returncode, first.stdout) == (4, "1\n"), first.stderr
     assert states == [("completed", None), ("failed", "CommandFailed: exit code 5")]
     assert "failed: b.txt: exit code 5" in first.stderr
+    assert f"swarm retry {job}" in first.stderr
     assert (second.returncode, second.stdout) == (0, "1\n2\n"), second.stderr
     assert read_files(caller.directory / "saved/out") == {"a.txt": b"A", "b.txt": b"B" * 20_000}
+
+
+@pytest.mark.sandbox
+def test_saving_says_why_a_job_waits_and_suggests_no_retry_once_it_is_cancelled(caller, lab):
+    job = each(caller, "echo {}", "a", "--cores", "256", "--detach").stdout.strip()
+
+    saving = caller.start(SWARM, "results", job, "--into", "saved")
+    reason = next(line for line in saving.stderr if "no worker" in line)
+    caller.run(SWARM, "cancel", job)
+    rest = saving.stderr.read()
+
+    assert "no worker is large enough for 256 cores" in reason
+    assert (saving.wait(), "repeat swarm each" in rest, "swarm retry" in rest) == (4, True, False), rest
 
 
 @pytest.mark.sandbox

@@ -28,9 +28,11 @@ from swarm.apps.functions.pool.futures import CallFuture
 from swarm.apps.programs.files.installed import list_notices, measure_packages
 from swarm.cli.base import is_logged_in, print_notice, print_warning
 from swarm.cli.output import show_live
+from swarm.cli.progress import progress_shown
 from swarm.client.jobs.job_options import JobOptions
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import show_wei
+from swarm.model import Status
 from swarm.system.files.outfile import clean_up_on_signals
 from swarm.system.process.retention import measure_tree
 from swarm.system.process.settings import duration_s
@@ -86,7 +88,7 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
             journal.add(command, is_done=journal.has_finished(command, task_id), task=task_id)
         total, skipped, _ = journal.count()
         printer = _Printer(journal)
-        with _show_progress(total, skipped) as advance:
+        with _show_progress(total, skipped) if client.job(job).done else _show_waiting(client, job) as advance:
             for result in client.as_completed(job, raw=True):  # a task that is retried appears again
                 if (waiting := journal.find_waiting(result.task)) is not None:
                     printer.save(waiting, jobs.read_result(client, waiting, result), overwrites=overwrites)
@@ -94,12 +96,15 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
         for waiting in journal.list_waiting():
             journal.record_end(waiting, "the job has ended without its result", b"")
         journal.forget_detached(job)
-        code = printer.finish(f"To run those again: swarm retry {shorten_id(job)}")
+        view = client.job(job)
+        remedy = "To run those again, repeat swarm each."
+        if view.counts.get(Status.FAILED):
+            remedy += f"\nIf nothing needs to change, run: swarm retry {shorten_id(job)}"
+        code = printer.finish(remedy)
         total, _, failed = journal.count()
-        print_notice(
-            f"The outputs of {number_of(total - failed, 'command', grouped=True)} are in {quote(str(directory))}"
-        )
-        if (view := client.job(job)).is_open or view.is_interrupted:
+        if total > failed:
+            print_notice(f"Saved the outputs of {number_of(total - failed, 'command', grouped=True)}.")
+        if view.is_open or view.is_interrupted:
             print_warning("the job may lack some inputs, because swarm each was interrupted")
             return ExitCode.INCOMPLETE
         return code
@@ -235,6 +240,13 @@ def _explain_interruption() -> Iterator[None]:
     except KeyboardInterrupt:
         print_notice("Cancelling the unfinished commands. To run them, repeat this command.")
         raise
+
+
+@contextmanager
+def _show_waiting(client: Client, job: str) -> Iterator[Callable[[], None]]:
+    """Like ``_show_progress``, but show the root's counts, and why an unfinished job is waiting."""
+    with progress_shown(client, job):
+        yield lambda: None
 
 
 @contextmanager
