@@ -88,7 +88,8 @@ def _find_missed_path(command: Command, errors: bytes, directory: Path) -> str |
     sources = [os.fsdecode(source.path) for source in command.sources]
     roots = list(map(os.fsdecode, command.roots))
     complaints = filter(_COMPLAINT.search, os.fsdecode(errors).splitlines())
-    for path in map(os.path.normpath, _PATH.findall(" ".join(complaints))):
+    for match in _PATH.finditer(" ".join(complaints)):
+        path = os.path.normpath(match[0])
         is_parent = any(find_root(one, [path]) for one in (*sources, *roots))
         is_provided = is_parent or "." in roots or find_root(path, [*sources, *roots])
         if not (os.path.isabs(path) or is_provided) and os.path.exists(directory / path):
