@@ -226,7 +226,7 @@ def errors() -> Iterator[str]:
     yield "\nA completed task can also have a reason: `duplicate` (another task fetched the same page), `out_of_scope`"
     yield "(it redirected to a URL that the crawl excludes), `gone` (a page of the `--since` baseline was removed)"
     yield "or `replaced` (its pool sent its calls again)."
-    yield "A failed task can have the reason `replaced` too, and `swarm retry` then skips it."
+    yield "A failed or cancelled task can have the reason `replaced` too, and `swarm retry` then skips it."
     yield "A row that fails [validation](../selectors.md#validating-rows) has the reason `schema`."
     yield from _describe_skips()
     yield "\n## Task status transitions\n"

@@ -66,6 +66,7 @@ from swarm.model import (
     DUPLICATE,
     GONE,
     OUT_OF_SCOPE,
+    REPLACED,
     UNCONFIRMED,
     Actor,
     Reason,
@@ -367,6 +368,8 @@ def _build_manifest_row(item: DoneItem) -> dict[str, Any]:
 def _describe_completion(row: TaskRow, item: DoneItem) -> None:
     """Set the reason and the detail of a completed task."""
     row.detail = item.baseline_detail
+    if row.reason == REPLACED:  # the result was in flight when its task was cancelled
+        return
     row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
     if item.opt_out is not None:
         row.reason, row.detail = Reason.OPTED_OUT, item.opt_out

@@ -509,7 +509,7 @@ def _create_tasks(tx: Transaction, new_tasks: Sequence[_NewTask], rows: _Rows) -
 
 
 def _mark_replaced(tx: Transaction, new_tasks: Sequence[_NewTask]) -> None:
-    """Cancel or mark the tasks that these repeat, so that they neither run again nor add a second result."""
+    """Cancel and mark the tasks that these repeat, so that they neither run again nor add a second result."""
     for item in new_tasks:
         if replaced := read_replaced_task(item.task.kind, item.task.spec):
             row = tx.tasks_by_id([replaced]).get(replaced)
@@ -517,9 +517,8 @@ def _mark_replaced(tx: Transaction, new_tasks: Sequence[_NewTask]) -> None:
                 continue
             if row.status not in TERMINAL:  # someone has retried it since the pool saw it fail
                 cancel_task(tx, row, Actor.REQUESTER)
-            elif row.status is not Status.CANCELLED:
-                row.reason = REPLACED
-                tx.db.run(SET_REASON, seq=row.seq, reason=row.reason)
+            row.reason = REPLACED
+            tx.db.run(SET_REASON, seq=row.seq, reason=row.reason)
 
 
 def _record_bundles(new_tasks: Sequence[_NewTask], rows: _Rows) -> None:

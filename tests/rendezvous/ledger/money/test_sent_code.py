@@ -4,7 +4,7 @@ import pytest
 
 from harness.ledger import ALICE, BOB, CAROL, DAVE, World, check_consistency
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.model import UNCONFIRMED, RefusalCode, Settle, Status
+from swarm.model import REPLACED, UNCONFIRMED, RefusalCode, Settle, Status
 from tests.rendezvous.apps.functions.ledger.test_code_senders import ALLOW, DENY, accept_from, new_call
 from tests.rendezvous.ledger.money.test_allowances import check_charges
 from tests.rendezvous.ledger.money.test_checked_calls import WRONG, report, run
@@ -69,3 +69,14 @@ def test_cancelled_call_is_not_paid_after_a_denial(world, settle):
     world.apply(DENY)
     assert report(world, ALICE, lease) is RefusalCode.WRONG_STATUS
     assert rewards(world) == {}
+
+
+def test_a_result_in_flight_is_paid_but_stays_replaced(world):
+    options = {"job": "pool", "settle": Settle.CHANNEL, "budget_wei": 9 * REWARD}
+    (task,) = world.submit(new_call(reward_wei=REWARD), **options)
+    (lease,) = world.claim(ALICE)
+    replacement = new_call(reward_wei=REWARD, spec={"function": "words.count", "replaces": task})
+    world.submit(replacement, job_named=True, **options)
+
+    assert report(world, ALICE, lease) is Status.COMPLETED
+    assert (world.task(task).reason, rewards(world)) == (REPLACED, {ALICE: 1})

@@ -35,7 +35,7 @@ def test_only_a_task_of_the_same_job_is_replaced(world):
     assert [(view.status, view.reason) for view in map(world.task, tasks)] == [
         ("completed", REPLACED),
         ("completed", None),
-        ("cancelled", None),
+        ("cancelled", REPLACED),
     ]
 
 
