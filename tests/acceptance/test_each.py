@@ -204,6 +204,14 @@ def test_a_new_file_in_a_directory_of_the_users_needs_that_directory(caller):
     assert (named.returncode, read_files(caller.directory / "project/out")) == (0, {"a": b"b\n"}), named.stderr
 
 
+def test_a_word_that_resembles_a_path_of_the_users_is_no_gap(caller):
+    write_files(caller.directory / "project", {"data/other": "", "run/data/list": "data/a.csv\nnotes\n"})
+
+    done = each(caller, "cd {} && grep 'data/.*csv' data/list", "run")
+
+    assert (done.returncode, done.stdout) == (0, "data/a.csv\n"), done.stderr
+
+
 def test_an_output_far_above_the_working_directory_is_noticed(caller):
     path = "../" * len((caller.directory / "project").parents) + "lost"
 
@@ -246,7 +254,8 @@ def test_a_command_runs_again_after_any_change_within_a_directory(caller):
 
 
 def test_a_command_runs_again_if_a_script_within_a_directory_reads_another_value(caller):
-    files = {"lib/first.sh": "sh ./lib/second.sh $1", "lib/second.sh": "echo $UNIT $1", "lib/other.sh": "echo $OTHER"}
+    first = 'sh "$(dirname "$0")/second.sh" $1'
+    files = {"lib/first.sh": first, "lib/second.sh": "echo $UNIT $1", "lib/other.sh": "echo $OTHER"}
     write_files(caller.directory / "project", files)
     values = [("kg", "1"), ("lb", "1"), ("lb", "2")]
 

@@ -11,6 +11,7 @@ import stat
 import subprocess
 import tempfile
 import time
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from pathlib import Path
@@ -150,8 +151,10 @@ class Plan:
             for path in paths:
                 if path not in self.common:
                     self._refuse_secret_files(path)
-        if self.accepts_gaps:
-            return
+        if not self.accepts_gaps:
+            self._check_words(command, paths, is_replaceable)
+
+    def _check_words(self, command: Command, paths: Sequence[str], is_replaceable: Callable[[str], bool]) -> None:
         values = self.template.list_values(os.fsdecode(command.argument), command.number)
         for word in self.template.list_possible_paths():
             if word in values:  # a part of the input's name may match a file by chance
@@ -161,8 +164,8 @@ class Plan:
                 self._check_absolute(os.path.normpath(name))
             elif os.path.isfile(name) or (os.path.isdir(name) and ("." in name or "/" in name)):
                 self._check_relative(os.path.normpath(name), paths, is_replaceable)
-            elif word in self.template.targets or os.path.isdir(os.path.dirname(name)):
-                self._check_target(os.path.normpath(name), paths)
+            elif word in self.template.targets or (name != word and os.path.isdir(os.path.dirname(name))):
+                self._check_target(os.path.normpath(name), command)
 
     def _check_databases(self, paths: Sequence[str]) -> None:
         for path, suffix in itertools.product(paths, _LOG_SUFFIXES):
@@ -171,12 +174,12 @@ class Plan:
                 hint = f"close the programs that use it, and then open and close it once\n{_ACCEPT_HINT}"
                 raise GapError(f"a copy of {quote(path)} would lack the changes in {quote(log)}", hint=hint)
 
-    def _check_target(self, path: str, sent: Sequence[str]) -> None:
+    def _check_target(self, path: str, command: Command) -> None:
+        """Check a likely output: a redirection's target, or a new file whose name differs between inputs."""
         directory = os.path.dirname(path)
         if not directory or "$" in path or "mkdir" in self.programs:
             return
-        is_parent = any(find_root(one, [directory]) for one in (*sent, *self._roots))
-        if not (is_parent or find_root(directory, sent) or self._is_output(path)):
+        if not command.gets(directory):
             hint = f"to save what it writes there, add --files {quote(directory)}\n{_ACCEPT_HINT}"
             raise GapError(f"the command names {quote(path)}, but does not get that directory", hint=hint)
 
@@ -257,12 +260,13 @@ def _select_outermost(paths: Sequence[str]) -> list[str]:
 def _join_scripts(text: str, sent: Sequence[str]) -> str:
     """Return a command's text with that of its scripts. One within a directory counts only if something names it."""
     texts = [text, *map(read_script, sent)]
-    seen = set(sent)
+    unread = defaultdict(list)
+    for top in sent:
+        for path in _list_below(top):
+            unread[os.path.basename(path)].append(path)
     for one in texts:  # the loop also reaches the texts that it adds
-        for path in map(os.path.normpath, _PATH.findall(one)):
-            if path not in seen and find_root(path, sent):
-                seen.add(path)
-                texts.append(read_script(path))
+        for name in _NAME.findall(one):
+            texts.extend(map(read_script, unread.pop(name, ())))
     return " ".join(texts)
 
 

@@ -85,6 +85,11 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The number of directories above the user's. It gets as many, so that a file in any of them is noticed.
     depth: int = 0
 
+    def gets(self, path: str) -> bool:
+        """Return whether a path is above or within one of its sources, or a directory of its outputs."""
+        paths = list(map(os.fsdecode, (*self.roots, *(source.path for source in self.sources))))
+        return "." in paths or any(find_root(one, [path]) or find_root(path, [one]) for one in paths)
+
 
 class CommandFailed(Exception):
     """A command's failure. Its first line is the cause, and the others are the end of its error output."""

@@ -12,7 +12,6 @@ from typing import Final
 
 from swarm.apps.each.journal import Journal
 from swarm.apps.each.running import Command, Content, check_output
-from swarm.content.layout import find_root
 from swarm.content.serialization.files import File
 from swarm.errors import MalformedInput
 from swarm.ipfs.file_archive import is_valid_path
@@ -22,8 +21,11 @@ _EXECUTABLE: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 _COMPLAINT: Final = re.compile(
     r"(?i)no such file|not (found|exist)|(could|can) ?(not|['\u2019]t|n['\u2019]t)|(unable|failed) to"
 )
+_CLAUSE_END: Final = re.compile(r"\n|[.,;] ")
+#: A place in the source code, such as ``main.c:42``.
+_LOCATION: Final = re.compile(r"\S{1,200}:\d")
 #: A word without a dot or a slash could be the name of a file by chance.
-_PATH: Final = re.compile(r"[\w./+-]{0,200}[./][\w+-]{1,200}|[\w+-]{1,200}(?=['\u2019]?: No such file)")
+_PATH: Final = re.compile(r"[\w./+-]{0,200}(?:/|[./][\w+-]{1,200})(?![\w+-])|[\w+-]{1,200}(?=['\u2019]?: No such file)")
 
 
 class OutputRefused(Exception):
@@ -44,8 +46,8 @@ def save_outcome(journal: Journal, command: Command, task: str, outcome: object,
         OutputRefused: The outcome is invalid, has a gap, or has a file that would replace something.
     """
     output, errors, files = _read_outcome(outcome)
-    if not command.accepts_gaps and (missed := _find_missed_path(command, errors, journal.directory)):
-        raise OutputRefused(f"it went on without {quote(missed)}; add --read {quote(missed)}, or --accept-gaps")
+    if not command.accepts_gaps:
+        _check_complaints(command, errors, journal.directory)
     try:
         with ExitStack() as cleanup:
             moves = []
@@ -83,18 +85,22 @@ def _read_outcome(outcome: object) -> tuple[Content, bytes, dict[str, tuple[Cont
     raise invalid
 
 
-def _find_missed_path(command: Command, errors: bytes, directory: Path) -> str | None:
-    """Return a path of the user's that a command has not got, and of which its error output complains."""
-    sources = [os.fsdecode(source.path) for source in command.sources]
-    roots = list(map(os.fsdecode, command.roots))
-    complaints = filter(_COMPLAINT.search, os.fsdecode(errors).splitlines())
-    for match in _PATH.finditer(" ".join(complaints)):
+def _check_complaints(command: Command, errors: bytes, directory: Path) -> None:
+    """Raise ``OutputRefused`` if a command's error output complains of a path that only the user has."""
+
+    def is_missed(path: str) -> bool:
+        if os.path.isabs(path) or not path.strip("./") or command.gets(path):
+            return False
+        return os.path.exists(directory / path)
+
+    clauses = filter(_COMPLAINT.search, _CLAUSE_END.split(os.fsdecode(errors)))
+    for match in _PATH.finditer(_LOCATION.sub("", " ".join(clauses))):
         path = os.path.normpath(match[0])
-        is_parent = any(find_root(one, [path]) for one in (*sources, *roots))
-        is_provided = is_parent or "." in roots or find_root(path, [*sources, *roots])
-        if not (os.path.isabs(path) or is_provided) and os.path.exists(directory / path):
-            return path
-    return None
+        if is_missed(path):
+            raise OutputRefused(f"it went on without {quote(path)}; add --read {quote(path)}, or --accept-gaps")
+        if is_missed(parent := os.path.dirname(path)):
+            name = quote(parent)
+            raise OutputRefused(f"it went on without {name}; add --files {name} or --read {name}, or --accept-gaps")
 
 
 def _check_place(journal: Journal, command: Command, path: str) -> None:

@@ -128,7 +128,7 @@ def test_the_named_directory_may_be_a_link(journal, tmp_path):
 
 
 def save_with_errors(journal, errors):
-    write_files(journal.directory, dict.fromkeys(["art/café.png", "data", "README.md", "in.mp4"], ""))
+    write_files(journal.directory, dict.fromkeys(["art/café.png", "data", "README.md", "main.c", "in.mp4"], ""))
     command = msgspec.structs.replace(add(journal, 1), sources=(Source(b"in.mp4", None, 0o644, 0, is_shared=False),))
     save_outcome(journal, command, "task", (b"", errors.encode(), []), overwrites=False)
 
@@ -141,6 +141,8 @@ def save_with_errors(journal, errors):
         ("[WARNING] Could not fetch resource art/café.png: replacing image with description", "art/café.png"),
         ("started\nWarning: can't open ./README.md.\nfinished", "README.md"),
         ("LaTeX Warning: File `art/café.png' not found on input line 3.", "art/café.png"),
+        ("find: \u2018art/\u2019: No such file or directory", "art"),
+        ("main.c:42: warning: cannot open README.md, so there is no help", "README.md"),
     ],
 )
 def test_a_complaint_about_a_file_that_only_the_user_has_is_a_failure(journal, errors, path):
@@ -148,11 +150,19 @@ def test_a_complaint_about_a_file_that_only_the_user_has_is_a_failure(journal, e
         save_with_errors(journal, errors)
 
 
+def test_a_complaint_about_a_new_file_in_a_directory_that_only_the_user_has_is_a_failure(journal):
+    with pytest.raises(OutputRefused, match="add --files art"):
+        save_with_errors(journal, "tee: art/new: No such file or directory")
+
+
 @pytest.mark.parametrize(
     "errors",
     [
         "see README.md\ncould not use the GPU",
         "could not find any data",
+        "main.c:42: warning: could not use AVX2, falling back",
+        "Could not find a GPU, using the CPU; see README.md",
+        "cannot open ../optional.cfg, and cannot open none/optional.cfg",
         "cannot decode a frame of in.mp4",
         "cannot stat out/mine, or ./out",
         "cannot open other.txt, /etc/passwd or ./",
