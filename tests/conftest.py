@@ -13,13 +13,16 @@ import logging
 import os
 import signal
 import sys
+import time
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 import structlog
+import trio
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
+from trio.testing import MockClock
 
 from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
 from harness.services.postgres import Postgres, postgres_cluster
@@ -102,6 +105,23 @@ def tmp_path(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFa
     yield path
     if request.session.testsfailed == failures:
         delete_tree(path)
+
+
+@pytest.fixture
+def autojump_clock(autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch) -> MockClock:
+    """pytest-trio's clock, with a pause while a thread works.
+
+    With that clock, Trio polls in a busy loop, which can keep the GIL from the thread for seconds.
+    """
+    convert = autojump_clock.deadline_to_sleep_time
+
+    def convert_after_pause(deadline: float) -> float:
+        if trio.to_thread.current_default_thread_limiter().borrowed_tokens:
+            time.sleep(0.0001)
+        return convert(deadline)
+
+    monkeypatch.setattr(autojump_clock, "deadline_to_sleep_time", convert_after_pause)
+    return autojump_clock
 
 
 @pytest.fixture(scope="session", autouse=True)
