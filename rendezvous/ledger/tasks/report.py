@@ -233,11 +233,7 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
             tx, worker, tasks.get(released.task), released, is_unstarted=released.task in op.unstarted
         )
         poll.ended.append(TaskOutcome(task=released.task, fence=released.fence, outcome=outcome))
-    interrupted = [
-        row
-        for row in poll.leases
-        if row.status is Status.ACTIVE and row.boot != op.boot and LeaseRef(row.id, row.fence) not in op.held
-    ]
+    interrupted = [row for row in poll.leases if _is_interrupted(row, op)]
     for row in interrupted:
         handle_worker_restart(tx, row, interrupted=len(interrupted))
     renewing = set(op.renew)
@@ -247,6 +243,13 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
     if poll.leases:
         mentioned = {ref.task for items in (op.done, op.failed, op.released, op.held, op.renew) for ref in items}
         poll.again = [row for row in poll.leases if row.id not in mentioned and is_live(row, now=tx.now)]
+
+
+def _is_interrupted(row: TaskRow, op: ProcessPoll) -> bool:
+    """Return whether a restart has lost a lease. The root may have asked for a result to be reported again."""
+    if row.status is not Status.ACTIVE or row.boot == op.boot:
+        return False
+    return not any((item.task, item.fence) == (row.id, row.fence) for items in (op.held, op.done) for item in items)
 
 
 def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: DoneItem) -> Status | Refusal:

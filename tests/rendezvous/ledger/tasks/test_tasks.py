@@ -270,6 +270,15 @@ def test_restart_releases_leases_without_counting_an_attempt(world: World) -> No
     assert new.fence > lease.fence
 
 
+def test_new_boot_keeps_a_lease_whose_result_it_must_report_again(world: World) -> None:
+    world.submit(new_task(), new_task())
+    reported, abandoned = world.claim(ALICE, want=2, partial=False, boot="first-boot")
+    done = DoneItem(task=reported.task, fence=reported.fence, cid=CID, size_bytes=10, verified=False)
+    world.poll(ALICE, boot="second-boot", done=(done,))
+    assert [world.task(lease.task).status for lease in (reported, abandoned)] == ["active", "pending"]
+    assert world.complete(ALICE, reported) is Status.COMPLETED
+
+
 def test_new_boot_keeps_a_lease_that_it_reports_as_held(world: World) -> None:
     world.submit_one()
     (lease,) = world.claim(ALICE, partial=False, boot="first-boot")
