@@ -222,6 +222,7 @@ def _normalize_text(content: LexborNode) -> None:
     """Escape prose, and collapse its whitespace: the converter mistakes indented source for list indentation."""
     for node in _list_prose(content):
         text = _SPECIAL.sub(rf"{_ESCAPE}\g<0>", _WHITESPACE.sub(" ", node.text_content or ""))
+        text = text.replace(f"{_ESCAPE}<", _make_verbatim("\\<"))  # the converter would escape some of these again
         if text.endswith(("!", "]")):
             text += _SEAM
         if text != node.text_content:
