@@ -58,7 +58,7 @@ known._LIBRARY_PATHS += tuple(
     f"{Path(__file__).parents[1] / name}/" for name in ("harness", "rendezvous", "scripts", "tests")
 )
 
-ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_SEAWEEDFS"})
+ALLOWED_SETTINGS = frozenset({"SWARM_KUBO", "SWARM_NODEJS", "SWARM_SEAWEEDFS"})
 _directory_numbers = itertools.count()
 
 

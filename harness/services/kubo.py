@@ -20,6 +20,7 @@ import attrs
 import httpx
 
 from harness.patience import TEST_TIMEOUT_S
+from harness.services.programs import find_program
 from harness.tied import tied
 from swarm.errors import BlockNotFound
 from swarm.ipfs.cid import SHA2_256, parse_cid
@@ -37,12 +38,7 @@ CONFIGURATION: Final = (
 
 
 def find_kubo() -> Path:
-    """Return the ``ipfs`` binary named by $SWARM_KUBO or installed by ``scripts/dev/kubo``."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    binary = Path(os.environ.get("SWARM_KUBO") or cache / "task-swarm" / "kubo" / "bin" / "ipfs")
-    if not os.access(binary, os.X_OK):
-        raise FileNotFoundError(f"{binary} not found: run scripts/dev/kubo, or set SWARM_KUBO to the ipfs binary")
-    return binary
+    return find_program("kubo", "ipfs", installer="scripts/dev/kubo")
 
 
 @attrs.define

@@ -28,6 +28,7 @@ from swarm.model import Address, Wei
 from swarm.system.net.error_text import reason_of
 
 if TYPE_CHECKING:
+    from eth_typing import ChecksumAddress
     from web3 import Web3
 
 TIMEOUT_S: Final = 10.0
@@ -169,7 +170,7 @@ def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_w
     if exit_delay_s not in EXIT_DELAY_S:
         raise ConfigurationError("--exit-delay must be between 1 minute and 30 days")
     with _translate_errors(chain):
-        account = chain.to_checksum_address(payer)
+        account = _add_checksum(payer)
         base_fee_wei, tip_wei = int(chain.eth.get_block("latest")["baseFeePerGas"]), int(chain.eth.max_priority_fee)
         fees = first_fees(base_fee_wei=base_fee_wei, tip_wei=tip_wei, cap_wei=max_fee_wei)
         if fees is None:
@@ -253,7 +254,7 @@ def inspect_contract(chain: Web3, contract: Address, payer: Address) -> Contract
         RpcUnreachable: The node did not respond.
     """
     with _translate_errors(chain):
-        block, address = chain.eth.block_number, chain.to_checksum_address(contract)
+        block, address = chain.eth.block_number, _add_checksum(contract)
         code = bytes(chain.eth.get_code(address, block))
         if not code:
             raise ConfigurationError(
@@ -278,6 +279,12 @@ def inspect_contract(chain: Web3, contract: Address, payer: Address) -> Contract
             contract_wei=chain.eth.get_balance(address, block),
             payer=payer,
             balance_wei=balance_wei,
-            ether_wei=chain.eth.get_balance(chain.to_checksum_address(payer), block),
+            ether_wei=chain.eth.get_balance(_add_checksum(payer), block),
             block=block,
         )
+
+
+def _add_checksum(address: Address) -> ChecksumAddress:
+    from eth_utils.address import to_checksum_address
+
+    return to_checksum_address(address)

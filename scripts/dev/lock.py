@@ -20,12 +20,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = ROOT / "pyproject.toml"
 
-ROOT_ARGUMENTS = [PROJECT.name, "--extra=markdown", "--extra=postgres", "--extra=s3", "--constraint=locks/dev.txt"]
 #: uv arguments per lock. ``root`` covers all commands, and ``dev`` constrains the versions.
 LOCKS = {
     "dev": [PROJECT.name, "--all-extras"],
-    "demo": [*ROOT_ARGUMENTS, "--extra=demo"],
-    "root": ROOT_ARGUMENTS,
+    "root": [PROJECT.name, "--extra=markdown", "--extra=postgres", "--extra=s3", "--constraint=locks/dev.txt"],
     "build": ["--group", f"{PROJECT.name}:build", "--constraint", "locks/dev.txt"],
     "conda": ["--group", f"{PROJECT.name}:conda"],
     "slither": ["--group", f"{PROJECT.name}:slither"],

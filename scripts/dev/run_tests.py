@@ -42,10 +42,11 @@ CI_CHECKS: Final = {
     "wheels": "scripts/checks/wheels",
     "contract": "scripts/contract/test",
     "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
-    "drop-ins on Python 3.13": (
-        f"scripts/dev/newest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
+    "drop-ins on Python 3.11": (
+        f"scripts/dev/oldest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
         " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
         " tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete"
+        " tests/upgrade/test_stored_drop_ins.py"
     ),
     "8 simulated swarms": "scripts/checks/simulate 8 --jobs 1",
 }

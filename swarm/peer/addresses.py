@@ -88,7 +88,7 @@ def parse_address(text: str | Multiaddr) -> PeerAddress:
     try:
         address = text if isinstance(text, Multiaddr) else Multiaddr(text)
         parts = [(protocol.name, value) for protocol, value in address.items()]
-    except Exception as exc:  # a binary address is parsed only now, and a damaged one can raise anything
+    except Exception as exc:  # a binary address's values are parsed only now, and a damaged one can raise anything
         shown = text.to_bytes().hex() if isinstance(text, Multiaddr) else text
         raise MalformedInput(f"not a multiaddr: {shown!s:.80}") from exc
     names = [name for name, _ in parts]

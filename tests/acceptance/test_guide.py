@@ -14,6 +14,7 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
+from harness.services.hardhat import find_node
 from harness.services.kubo import find_kubo
 from harness.tied import tied
 
@@ -47,6 +48,7 @@ def run_isolated(blocks: list[str], home: Path) -> str:
         "TMPDIR": str(home),
         "SWARM_VENV": sys.prefix,
         "SWARM_KUBO": str(find_kubo()),
+        "SWARM_NODEJS": str(find_node()),
     }
     script = "\n".join(["ip link set lo up", *blocks])
     log = home / "output"

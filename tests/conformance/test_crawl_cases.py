@@ -322,9 +322,9 @@ def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tm
 
     with open_sites({"site": site}) as served, Scene(tmp_path) as scene:
         strict = ["crawl", served["site"].origin, "--extract-from", "/p/*", "--strict"]
-        for arguments, exit_code in ((strict, 4), (["parse"], 0)):
+        for arguments, expected in ((strict, 4), (["parse"], 0)):
             process = scene.start(arguments[0], [*command("swarm"), *arguments, "-e", "t=h1::text"], env=env)
-            assert process.wait(TEST_TIMEOUT_S) == exit_code
+            assert process.wait(TEST_TIMEOUT_S) == expected
             assert re.findall('"t":"(.*?)"', process.out.read_text()) == site.titles
 
 

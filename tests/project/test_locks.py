@@ -24,7 +24,6 @@ BASE = PROJECT["project"]["dependencies"]
 OVERRIDES = {item.name: item for item in map(Requirement, PROJECT["tool"]["uv"]["override-dependencies"])}
 REQUIREMENTS = {
     "root": BASE,
-    "demo": BASE + EXTRAS["demo"],
     "dev": BASE + [wanted for extra in EXTRAS.values() for wanted in extra],
     "build": PROJECT["dependency-groups"]["build"],
 }

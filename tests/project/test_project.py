@@ -26,7 +26,7 @@ def test_lock_pins_by_hash_and_names_no_index(lock: Path) -> None:
 def test_users_get_the_versions_that_are_tested() -> None:
     pins = {lock.stem: dict(re.findall(r"^(\S+)==(\S+)", lock.read_text(), flags=re.MULTILINE)) for lock in LOCKS}
 
-    assert pins["root"].items() <= pins["demo"].items() <= pins["dev"].items()
+    assert pins["root"].items() <= pins["dev"].items()
 
 
 def test_readme_commands_are_executable() -> None:

@@ -84,7 +84,7 @@ def test_setup_succeeds_in_read_only_checkout(venv: Path) -> None:
 
 
 def test_failed_setup_stops_the_demo_and_can_be_retried(venv: Path) -> None:
-    failed = run(venv, "demo", BROKEN="locks/demo.txt")
+    failed = run(venv, "demo", BROKEN="locks/root.txt")
     assert failed.returncode == 1
     assert "no such package" in failed.stderr
     assert f"full log: {venv}/pip.log" in failed.stderr
@@ -134,7 +134,7 @@ def test_kubo_in_the_cache_is_used_unless_its_installation_was_interrupted(venv:
 @pytest.mark.parametrize(
     ("command", "code", "text"),
     [
-        ("setup --help", 0, "Usage: scripts/setup [root|demo|dev]"),
+        ("setup --help", 0, "Usage: scripts/setup [root|dev]"),
         ("setup deb", 1, "unknown dependency set: deb"),
         ("demo --keep --help", 0, "Usage: scripts/demo"),
         ("demo --unpayed", 2, "unknown option: --unpayed"),

@@ -250,7 +250,8 @@ def claim_sender(tx: Transaction, op: ops.ClaimSender) -> ops.Sender | SenderHel
 def sender_of(row: Sequence[Any]) -> ops.Sender:
     """Convert a ``SENDER_BY_ADDRESS`` row."""
     values = dict(zip(ops.Sender.__struct_fields__, row, strict=True))
-    return ops.Sender(**values | {"since_balance_wei": int(values["since_balance_wei"])})
+    values["since_balance_wei"] = int(values["since_balance_wei"])
+    return ops.Sender(**values)
 
 
 def _current_claim(tx: Transaction, address: Address) -> SenderHeld | None:

@@ -178,4 +178,5 @@ class ScheduleReader(DeliveryReader):
 
 def _due_run(row: Any) -> DueRun:
     run = {name: getattr(row, name) for name in DueRun.__struct_fields__ if name != "charged"}
-    return DueRun(**run | {name: bool(run[name]) for name in ("last_goes", "has_more")})
+    run.update({name: bool(run[name]) for name in ("last_goes", "has_more")})
+    return DueRun(**run)

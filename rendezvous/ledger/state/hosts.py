@@ -443,7 +443,7 @@ class Hosts:
     def _requirement_numbers(self, keys: set[str]) -> dict[str, int]:
         tx = self._tx
         existing = dict(map(tuple, tx.db.rows(REQUIREMENTS, keys=sorted(keys))))
-        new = [{"n": tx.next("demand"), "key": key} for key in sorted(keys - existing.keys())]
+        new: list[dict[str, Any]] = [{"n": tx.next("demand"), "key": key} for key in sorted(keys - existing.keys())]
         tx.db.write(INSERT_REQUIREMENTS, new)
         return existing | {row["key"]: row["n"] for row in new}
 

@@ -59,7 +59,7 @@ def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> 
     return classes
 
 
-def is_rebuildable(kind: object) -> bool:
+def is_rebuildable(kind: object) -> typing.TypeGuard[type]:
     """Return whether an object is a dataclass, an enum or a named tuple class."""
     if not issubclass(type(kind), type):  # isinstance would evaluate a lazy proxy
         return False

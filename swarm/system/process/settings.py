@@ -35,6 +35,7 @@ OTHER_VARIABLES: Final = frozenset(
         "SWARM_JOURNAL_MB",
         "SWARM_KEY",
         "SWARM_KUBO",
+        "SWARM_NODEJS",
         "SWARM_ON",
         "SWARM_PLAIN_HTTP",
         "SWARM_PROFILE",

@@ -192,9 +192,9 @@ def test_is_reachable(listen, expected):
 
 
 def test_damaged_binary_address_is_malformed_input():
-    data = Multiaddr(f"/ip4/192.88.99.1/tcp/4001/p2p/{PEER}").to_bytes()
-    for length in (1, 3, 6, 7, 9, 10, 11, 20):
-        damaged = Multiaddr(data[:length])
+    bad_peer = Multiaddr("/ip4/192.88.99.1/tcp/4001").to_bytes() + b"\xa5\x03\x02\xff\xff"
+    bad_name = b"\x36\x02\xff\xfe" + Multiaddr("/tcp/4001").to_bytes()
+    for damaged in map(Multiaddr, (bad_peer, bad_name)):
         with pytest.raises(MalformedInput):
             parse_address(damaged)
         assert AddressRule().select([damaged]) == []

@@ -179,7 +179,7 @@ async def _render(response: Capture, options: RenderOptions, renderer: Renderer)
     final_url = response.final_url
     with contextlib.suppress(MalformedInput):  # a script can set a URL that is too long, for example
         final_url = canonical(page.url, keep_route=True)
-    changes = {
+    changes: dict[str, Any] = {
         "final_url": final_url,
         "headers": response.headers | {"content-type": "text/html; charset=utf-8"},
         "body": page.html,

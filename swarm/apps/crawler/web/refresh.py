@@ -11,9 +11,7 @@ from typing import Final
 from w3lib.html import get_base_url, get_meta_refresh
 
 from swarm.apps.crawler.web.transfer import Hop, resolve_redirect
-from swarm.content.capture import TaskFailed
 from swarm.errors import MalformedInput
-from swarm.model import Reason
 from swarm.system.net.urls import canonical
 
 #: A page that is shown this briefly is not meant to be read.
@@ -25,7 +23,8 @@ _MAX_SCANNED_BYTES: Final = 16 * 1024
 def refresh_of(hop: Hop, *, max_delay_s: float = MAX_DELAY_S) -> str | None:
     """Return the canonical target of an immediate refresh, or None.
 
-    A refresh inside ``<noscript>`` is ignored, because it leads away from the page that most visitors see.
+    A refresh inside ``<noscript>`` is ignored, because it leads away from the page that most visitors see. So is
+    one with an invalid URL, as in a browser.
 
     Raises:
         TaskFailed: With reason ``bad_redirect``.
@@ -38,14 +37,10 @@ def refresh_of(hop: Hop, *, max_delay_s: float = MAX_DELAY_S) -> str | None:
         return None
     page = head.decode("utf-8", "replace")
     header = '<meta http-equiv="refresh" content="{}">'.format(refresh.replace('"', "'")) if refresh else ""
-    base_url = find_base_url(head, hop.url)
-    try:
-        delay_s, target = get_meta_refresh(header + page, base_url)
-    except ValueError as exc:
-        raise TaskFailed(Reason.BAD_REDIRECT, f"{hop.url[:200]} redirects to an invalid URL: {exc}") from exc
+    delay_s, target = get_meta_refresh(header + page, hop.url)
     if delay_s is None or not target or delay_s > max_delay_s:
         return None
-    url = resolve_redirect(base_url, target)
+    url = resolve_redirect(hop.url, target)
     return url if url != hop.url else None
 
 

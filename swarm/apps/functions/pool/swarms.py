@@ -12,7 +12,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import attrs
 
@@ -251,9 +251,8 @@ class LocalSwarm(SharedSwarm):
                     cleanup.close()
                 elif idle.settings == self._settings:
                     cleanup.pop_all()
-                    client: LocalClient = idle.client
-                    return client
-            client = get_connections().open_local_client(self._environment, *self._settings)
+                    return cast("LocalClient", idle.client)
+            client: LocalClient = get_connections().open_local_client(self._environment, *self._settings)
         if idle is None and (notice := get_connections().describe_large_directory(self._environment)):
             POOL_LOG.warning("%s", notice)
         return client

@@ -38,14 +38,13 @@ WORKER_PACKAGES: Final = (
     *("httpx", "idna", "ifaddr", "ipfshttpclient", "msgspec", "multiaddr", "netaddr", "orjson", "outcome"),
     *("packaging", "pathspec", "protego", "psutil", "pycparser", "pycryptodome", "requests", "sniffio"),
     *("sortedcontainers", "structlog", "trio", "trio-websocket", "typing-extensions", "urllib3", "uv", "varint"),
-    *("w3lib", "wsproto"),
+    *("frostwork", "w3lib", "wsproto"),
 )
 #: What its peer imports beside those.
 PEER_PACKAGES: Final = (
     *("aioquic", "async-generator", "blake3", "cbor2", "dnspython", "fastecdsa", "libp2p", "miniupnpc", "mmh3"),
     *("morphys", "noiseprotocol", "prometheus-client", "protobuf", "py-cid", "py-multibase", "py-multicodec"),
-    *("py-multihash", "pylsqpack", "pynacl", "pyopenssl", "python-baseconv", "service-identity", "trio-typing"),
-    *("websockets", "zeroconf"),
+    *("py-multihash", "pylsqpack", "pynacl", "python-baseconv", "trio-typing", "websockets", "zeroconf"),
 )
 #: Those packages require these, but do not import them in a worker.
 _UNUSED_PACKAGES: Final = (

@@ -200,7 +200,9 @@ class OwnLane(ProcessLane):
         if shared := group.calls[0].shared:
             values = self._finish_shared(group, key, shared, values)
         entries = values[: group.count] if group.calls[0].is_prepared else [values]
-        finished = {index: functools.partial(tuple, (True, entry)) for index, entry in enumerate(entries)}
+        finished: dict[int, Any] = {
+            index: functools.partial(tuple, (True, entry)) for index, entry in enumerate(entries)
+        }
         finish(Outcome(finished=finished, count=len(values), took_s=took_s, work=OWN_WORK, written=written))
 
     def _finish_shared(self, group: Group, key: TaskKey | None, shared: SharedChunk, entries: list[Any]) -> list[Any]:

@@ -24,6 +24,7 @@ def hop(body: str, *, status: int = 200, **headers: str) -> Hop:
         ('<meta http-equiv="refresh" content="0;url=/new">', "http://shop.example/new"),
         ("<META content=\"1; URL='new?a=1&amp;b=2'\" HTTP-EQUIV=Refresh>", "http://shop.example/old/new?a=1&b=2"),
         ('<base href="/shop/"><meta http-equiv="refresh" content="0;url=new">', "http://shop.example/shop/new"),
+        ('<base href="a/"><meta http-equiv="refresh" content="0;url=new">', "http://shop.example/old/a/new"),
         ('<base href="http://[x"><meta http-equiv="refresh" content="0;url=new">', "http://shop.example/old/new"),
         ('é<meta http-equiv="refresh" content="0; url=//other.example/">', "http://other.example/"),
     ],
@@ -45,6 +46,8 @@ def test_refresh_header_is_a_redirect() -> None:
         f'<meta http-equiv="refresh" content="0;url={URL}#top">',
         '<noscript><meta http-equiv="refresh" content="0;url=/no-script"></noscript>',
         '<!-- <meta http-equiv="refresh" content="0;url=/new"> -->',
+        '<meta http-equiv="refresh" content="0;url=http://[é/">',
+        '<meta http-equiv="refresh" content="0;url=http://shop.example:port/">',
         "<p>How to refresh a page</p>",
     ],
 )
@@ -58,10 +61,9 @@ def test_only_successful_html_responses_can_refresh() -> None:
     assert refresh_of(hop(page, content_type="text/plain")) is None
 
 
-@pytest.mark.parametrize("target", ["mailto:a@shop.example", "http://[é/", "http://shop.example:port/"])
-def test_invalid_target_fails_with_bad_redirect(target: str) -> None:
+def test_a_target_that_is_no_web_page_fails_with_bad_redirect() -> None:
     with pytest.raises(TaskFailed) as failed:
-        refresh_of(hop(f'<meta http-equiv="refresh" content="0;url={target}">'))
+        refresh_of(hop('<meta http-equiv="refresh" content="0;url=mailto:a@shop.example">'))
     assert failed.value.reason == "bad_redirect"
 
 
