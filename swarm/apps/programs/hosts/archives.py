@@ -38,7 +38,7 @@ WORKER_PACKAGES: Final = (
     *("httpx", "idna", "ifaddr", "ipfshttpclient", "msgspec", "multiaddr", "netaddr", "orjson", "outcome"),
     *("packaging", "pathspec", "protego", "psutil", "pycparser", "pycryptodome", "requests", "sniffio"),
     *("sortedcontainers", "structlog", "trio", "trio-websocket", "typing-extensions", "urllib3", "uv", "varint"),
-    *("frostwork", "w3lib", "wsproto"),
+    *("w3lib", "wsproto", "frostwork"),
 )
 #: What its peer imports beside those.
 PEER_PACKAGES: Final = (
