@@ -43,6 +43,11 @@ else
   mount --bind "$HOME_SOURCE" home/user
 fi
 chown $USER_ID:$USER_ID home/user
+if [ -n "$PYTHON_PREFIX" ]; then
+  mkdir usr/local/python
+  mount --bind -o ro "$PYTHON_PREFIX" usr/local/python
+  ln -sf ../python/bin/python$PYTHON_VERSION usr/local/bin
+fi
 pivot_root . mnt
 cd /
 umount --lazy /mnt

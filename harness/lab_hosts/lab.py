@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from harness.network.netns import Namespace, new_namespace
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
+from swarm.content.environment import OWN_PYTHON
 
 if TYPE_CHECKING:
     from harness.lab_hosts.cluster import Cluster
@@ -131,7 +132,7 @@ class Lab:
         Args:
             name: The host name.
             home: Hosts with the same value share ``/home/user``.
-            has_python: Keep the system's Python.
+            has_python: Keep the system's Python, and add the one that runs the tests.
             has_bubblewrap: Keep the system's bubblewrap.
             has_user_namespaces: Let the user create user namespaces.
             sees: Directories that appear at the same paths. The user owns root's files there, and can change them.
@@ -159,6 +160,7 @@ class Lab:
         settings["daemons"] = ["/usr/sbin/sshd -D -e", *daemons]
         variables = {"PATH": _PATH, "USER_ID": str(USER_ID), "ABSENT": " ".join(absent)}
         variables |= {"HOME_SOURCE": str(home_source), "HOME_BYTES": str(home_bytes or "")}
+        variables |= {"PYTHON_PREFIX": sys.base_prefix if has_python else "", "PYTHON_VERSION": OWN_PYTHON}
         unshare = ["unshare", "--mount", "--uts", "--ipc", "--pid", "--mount-proc", "--kill-child"]
         argv = tied([*namespace.prefix, *unshare, *_PYTHON, _HERE / "boot.py", json.dumps(settings)])
         log = directory / "log"

@@ -12,6 +12,9 @@ import os
 import re
 import subprocess
 from collections.abc import Iterator
+from unittest import mock
+
+from anyio._backends import _asyncio as anyio_backend
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import is_process_alive
@@ -29,9 +32,16 @@ class Namespace:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Move the current thread into the namespace, so that new sockets belong to it."""
+        """Move the current thread into the namespace, so that new sockets belong to it.
+
+        New threads inherit the namespace. AnyIO reuses its threads, so it gets a separate pool meanwhile.
+        """
         libc = ctypes.CDLL(None, use_errno=True)
-        with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{self.name}") as target:
+        with (
+            open("/proc/thread-self/ns/net") as original,
+            open(f"/run/netns/{self.name}") as target,
+            mock.patch.object(anyio_backend, "_threadpool", anyio_backend.WorkerThreadPool()),
+        ):
             _set_namespace(libc, target.fileno())
             try:
                 yield
