@@ -23,6 +23,7 @@ for module, prefixes in {
     for name in dir(module):
         if name.startswith(prefixes):
             delattr(module, name)
+os.process_cpu_count = os.cpu_count  # Linux's version calls sched_getaffinity
 socket.__all__ = [name for name in socket.__all__ if hasattr(socket, name)]
 for name in ("fdatasync", "copy_file_range", "getrandom"):
     vars(os).pop(name, None)  # conda-forge's builds of Python lack some already
