@@ -57,7 +57,7 @@ def test_windows_users_are_pointed_to_wsl(program: str) -> None:
     code = f"""
 import sys
 sys.modules["fcntl"] = sys.modules["resource"] = None
-import click  # on Windows, it needs modules that are missing here
+import click, shutil  # on Windows, they need modules that are missing here
 from {MAIN[program]} import main
 sys.platform = "win32"
 main()

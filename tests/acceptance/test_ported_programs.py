@@ -57,7 +57,7 @@ def test_children_start_as_multiprocessing_starts_them(caller, method):
         def start(shared):
             global counter
             counter = shared
-            multiprocessing.util.Finalize(None, print, ["child exits"], exitpriority=1)
+            multiprocessing.util.Finalize(None, print, ["child exits"], {"flush": True}, exitpriority=1)
 
         def scale(box):
             with counter.get_lock():
@@ -337,7 +337,7 @@ def test_pools_share_a_worker_and_reconnect_after_a_fork(caller):
             print(file.save("copy.txt").read_text())
         """)
     )
-    output, errors = run(caller, "main.py")
+    output, errors = run(caller, "-Wignore:This process", "main.py")  # Python warns of a fork beside threads
     assert output.splitlines() == ["(False, 1)", "['worker-1.log'] True", "[2]", "0 3", "text"]
     assert errors.startswith("abs ")
     assert " 1/1 " in errors
