@@ -457,7 +457,8 @@ def _list_capitalized(code: CodeType) -> Iterator[str]:
         if isinstance(constant, CodeType):
             yield from _list_capitalized(constant)
         elif isinstance(constant, str) and re.fullmatch(r"[A-Z][A-Z0-9_]{2,}", constant):
-            yield f"{constant}*" if "startswith" in code.co_names or constant.endswith("_") else constant
+            may_be_prefix = "startswith" in code.co_names and constant.encode() not in posix.environ
+            yield f"{constant}*" if may_be_prefix or constant.endswith("_") else constant
 
 
 def _walk(top: str) -> Iterator[str]:
