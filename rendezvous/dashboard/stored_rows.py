@@ -132,14 +132,15 @@ async def write_rows(
             raise SwarmError(f"job {job} was deleted during the download")
 
     def write() -> None:
-        file = io.BufferedWriter(_CallbackWriter(partial(portal.wait, send)), CHUNK_BYTES)
-        if output_format.encoding is None:
-            output_format.write(rows(), file)
-        else:
-            text = io.TextIOWrapper(file, encoding=output_format.encoding, newline="")
-            output_format.write(rows(), text)
-            text.detach()
-        file.flush()
+        with _CallbackWriter(partial(portal.wait, send)) as raw:  # after an error, closing it discards the buffers
+            file = io.BufferedWriter(raw, CHUNK_BYTES)
+            if output_format.encoding is None:
+                output_format.write(rows(), file)
+            else:
+                text = io.TextIOWrapper(file, encoding=output_format.encoding, newline="")
+                output_format.write(rows(), text)
+                text.detach()
+            file.flush()
 
     pool = ThreadPoolExecutor(1, thread_name_prefix="download")
     try:
