@@ -145,3 +145,11 @@ def escape_standard_streams() -> None:
         if stream.encoding == "ascii":  # click would write UTF-8 to its buffer instead
             stream.reconfigure(encoding="utf-8", errors="replace")
         setattr(sys, name, wrap(stream))
+    sys.excepthook = _print_uncaught
+
+
+def _print_uncaught(_kind: object, error: BaseException, _traceback: object) -> None:
+    """Print a traceback without the colours of Python's own hook, which would be escaped too."""
+    import traceback
+
+    traceback.print_exception(error)
