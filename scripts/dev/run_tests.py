@@ -46,7 +46,8 @@ CI_CHECKS: Final = {
         f"scripts/dev/oldest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
         " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
         " tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete"
-        " tests/upgrade/test_stored_drop_ins.py"
+        " tests/upgrade/test_stored_drop_ins.py tests/acceptance/test_supplied_python.py"
+        "::test_one_line_gives_a_sandboxed_worker_that_runs_a_paid_call_on_another_python"
     ),
     "8 simulated swarms": "scripts/checks/simulate 8 --jobs 1",
 }
