@@ -7,7 +7,7 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 #: Without ``/proc``, this is the earliest record of the variables that the program has inherited.
 _VARIABLES = dict(os.environ)

@@ -284,7 +284,7 @@ def policy(api: ApiHttp) -> None:
 
 
 @_command(
-    ("allow only one worker version", 'swarm-root approve-version worker 0.8.0 --why "tested on two machines"'),
+    ("allow only one worker version", 'swarm-root approve-version worker 0.9.0 --why "tested on two machines"'),
     ("allow only one executor version", 'swarm-root approve-version scrape 2 --why "audited"'),
     (
         "withdraw an approval",

@@ -84,7 +84,7 @@ BODIES: Final[Mapping[str, Any]] = {
     "resume": {"host": "example.com", "why": "approved by the site owner"},
     "quarantine": {"worker": _ADDRESS, "host": "example.com", "why": "blocked by the site", "for_s": 86_400},
     "unquarantine": {"worker": _ADDRESS, "host": "example.com"},
-    "approve": {"name": "worker", "version": "0.8.0", "why": "tested on two machines"},
+    "approve": {"name": "worker", "version": "0.9.0", "why": "tested on two machines"},
     "fail_tasks": {"tasks": [_TASK], "why": "the site has shut down"},
     "revoke": {"owner": "carol", "why": "left the team"},
     "admit": {"owner": _ADDRESS, "why": "the machine was reinstalled"},
