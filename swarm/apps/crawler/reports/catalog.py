@@ -108,6 +108,9 @@ IGNORED_RESPONSES: Final = _gap(
 SPIDER_ERRORS: Final = _gap(
     "spider_errors", "{count} in the spider's callbacks or pipelines", "Scrapy's log has the tracebacks", "exception"
 )
+DOWNLOAD_ERRORS: Final = _gap(
+    "download_errors", "{count} that no errback handled", "Scrapy's log has the tracebacks", "download error"
+)
 FEED_ERRORS: Final = _gap(
     "feed_errors", "{count} in writing the spider's items", "correct the output and run the spider again", "error"
 )
