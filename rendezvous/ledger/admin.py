@@ -12,7 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.jobs.open_jobs import CloseJob, close_job
+from rendezvous.ledger.jobs.open_jobs import abandon_job
 from rendezvous.ledger.models.admin_ops import (
     ApproveVersion,
     FailByHand,
@@ -323,7 +323,7 @@ def cancel(tx: Transaction, op: Cancel) -> tuple[TaskOutcome, ...]:
         return row.status
 
     if op.job is not None:
-        close_job(tx, CloseJob(job=op.job, owner=op.owner), interrupted_at=tx.now)
+        abandon_job(tx, op.job, op.owner)
         end_submissions(tx, op.job, op.owner)
     return _apply_to_selection(tx, op, handle, LIVE_OF_JOB)
 

@@ -50,7 +50,12 @@ def counts_text(view: JobView) -> str:
     counts: dict[str, int] = {status: view.counts.get(status, 0) for status in STATUS_ORDER}
     counts |= {"failed": counts["failed"] - view.opted_out, "opted out": view.opted_out}
     parts = [f"{count} {status}" for status, count in counts.items() if count]
-    return "paused: " * view.is_paused + (", ".join(parts) or "no tasks") + (", open" if view.is_open else "")
+    text = "paused: " * view.is_paused + (", ".join(parts) or "no tasks")
+    if view.is_open:
+        return f"{text}, open"
+    if view.abandoned_at is not None:
+        return f"{text}, abandoned"
+    return text
 
 
 def broken_text(view: JobView) -> str:

@@ -135,6 +135,7 @@ def summarize_job(view: JobView, tasks_digest: bytes) -> SignedSummary:
         acceptance=view.acceptance,
         repairs=view.repairs,
         trusted_only=view.trusted_only,
+        abandoned_at=view.abandoned_at,
     )
     return SignedSummary(msgspec.Raw(encode(JobSummary(v=FORMAT_VERSION, job=job, tasks_digest=tasks_digest.hex()))))
 

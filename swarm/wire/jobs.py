@@ -153,15 +153,15 @@ class JobView(Response, frozen=True):
     faults: tuple[Stall, ...] = ()
     #: True if it was cancelled or timed out while it was open, so its program may not have submitted every task.
     is_interrupted: bool = False
-    #: The time of its program's last heartbeat, if they stopped while the job was open.
+    #: The time at which it ended without its program having closed it, or that of a silent open job's last heartbeat.
     abandoned_at: float | None = None
     #: What workers are installing or downloading for an unfinished job. Omitted from lists.
     preparations: tuple[PreparationView, ...] = ()
 
     @property
     def is_cancelled(self) -> bool:
-        """True if the job has ended with cancelled tasks."""
-        return self.done and bool(self.counts.get("cancelled"))
+        """True if the job has ended with cancelled tasks, or before its program had closed it."""
+        return self.done and bool(self.counts.get("cancelled") or self.abandoned_at)
 
 
 class Heartbeat(Request, frozen=True):

@@ -26,7 +26,7 @@ COLLECTING_PROGRAM = """
 import sys, swarm
 
 with swarm.Pool() as pool:
-    for future in (*pool.attach(sys.argv[1]), pool.get_future(sys.argv[2])):
+    for future in (*pool.attach(sys.argv[1], partial=True), pool.get_future(sys.argv[2])):
         print(future.exception() or future.result())
 """
 
@@ -92,7 +92,7 @@ def test_attached_futures_fail_when_their_program_is_killed():
     source = KILLED_PROGRAM.replace("os._exit(0)", "time.sleep(600)")
     with subprocess.Popen([sys.executable, "-c", source], stdout=subprocess.PIPE, text=True) as program, Pool() as pool:
         try:
-            finished, _, running = pool.attach(program.stdout.readline().split()[0])
+            finished, _, running = pool.attach(program.stdout.readline().split()[0], partial=True)
             assert finished.result(TEST_TIMEOUT_S) == 1
             assert not running.done()
         finally:

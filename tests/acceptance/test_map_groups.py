@@ -1,5 +1,6 @@
 """The groups of ``Pool.map``, with a real root and worker, with sent code, and on the local swarm."""
 
+import contextlib
 import importlib
 import itertools
 import json
@@ -14,7 +15,7 @@ from harness.preloaded import run
 from harness.scene import PROJECT, Scene, until
 from swarm.apps.functions.pool.feed import _MAX_ARGUMENT_BYTES
 from swarm.client import Client
-from swarm.errors import ConfigurationError, GapError, TaskError
+from swarm.errors import ConfigurationError, GapError, SwarmError, TaskError
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("map_groups")]
 
@@ -66,8 +67,12 @@ def attach(client, job):
     return [future.result() if error is None else error.reason for future, error in errors]
 
 
+def run_command(root, *arguments):
+    return run("swarm", *arguments, env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+
+
 def export(root, job, *options):
-    done = run("swarm", "results", job, *options, env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    done = run_command(root, "results", job, *options)
     return done, [json.loads(line) for line in done.stdout.splitlines()]
 
 
@@ -174,13 +179,71 @@ def test_retried_group_repeats_only_the_call_that_has_failed(root, client, funct
     retried = [task.meta["call"] for task in failed]
     assert any("group" in task.spec for task in failed)
 
-    run("swarm", "retry", pool.job, env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    run_command(root, "retry", pool.job)
     until(lambda: client.job(pool.job).done, "the retries")
 
     assert count_runs(tmp_path) == {number: 1 + (number in retried) for number in actions}
     rows = sorted(export(root, pool.job, "--failed")[1], key=lambda row: row["call"])
     assert [row["call"] for row in rows] == list(range(CALLS))
     assert [row["call"] for row in rows if "result" in row] == [*range(ODD), *sorted(retried), *range(ODD + 60, CALLS)]
+
+
+def test_failure_within_a_group_fails_a_retry_and_is_listed(root, client, functions):
+    with swarm.Pool(client=client) as pool:
+        start(pool, functions.square, {5: "raise", 17: "raise"}, calls=20, chunksize=10)
+
+    retried = run_command(root, "retry", pool.job)
+    assert (retried.returncode, retried.stdout) == (4, "0 tasks requeued\n")
+    listed = run_command(root, "ls", pool.job, "--status", "failed")
+    assert "no matching tasks" not in listed.stdout + listed.stderr
+    for done in (retried, listed):
+        assert "2 calls failed within a group" in done.stderr
+        assert f"swarm results {pool.job} --failed" in " ".join(done.stderr.split())
+
+
+KILLED = """
+import os, signal, swarm, grouped_functions
+
+pool = swarm.Pool()
+results = pool.map(grouped_functions.square, range(20_000), buffersize=3)
+next(results)
+print(pool.job, flush=True)
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def test_killed_map_is_incomplete_for_every_reader(root, client, scene, functions, tmp_path):
+    environment = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "PYTHONPATH": f"{PROJECT}:{PROJECT}/harness"}
+    program = scene.start("program", [sys.executable, "-c", KILLED], env=environment)
+    program.wait(TEST_TIMEOUT_S)
+    job = program.out.read_text().strip()
+    until(lambda: client.job(job).counts.keys() == {"completed"}, "the submitted calls")
+    client.cancel_job(job)
+
+    archive = str(tmp_path / "job.car")
+    for arguments in ([job], [job, "-o", archive], [archive]):
+        done, _ = export(root, *arguments)
+        assert (done.returncode, "did not close the job" in done.stderr) == (4, True), done.stderr
+    assert json.loads(run_command(root, "ls", "--json", "-n", "1").stdout)["abandoned_at"]
+    assert "completed, abandoned" in run_command(root, "ls", "-n", "1").stdout
+    assert root.api.call("GET", f"/v1/jobs/{job}/report").ok()["verdict"] == "incomplete"
+    with swarm.Pool(client=client) as reader:
+        with pytest.raises(SwarmError, match="is incomplete"):
+            reader.attach(job)
+        assert [future.result(TEST_TIMEOUT_S) for future in reader.attach(job, partial=True)][:3] == SQUARES[:3]
+
+
+@pytest.mark.parametrize("ending", ["cancel_futures", "exit"])
+def test_pool_that_stops_without_unfinished_calls_is_complete(root, client, functions, ending):
+    with contextlib.suppress(SystemExit), swarm.Pool(client=client) as pool:
+        assert list(start(pool, functions.square, {}, calls=300)) == SQUARES[:300]
+        if ending == "exit":
+            sys.exit()
+        pool.shutdown(cancel_futures=True)
+
+    assert not client.job(pool.job).is_interrupted
+    assert attach(client, pool.job) == SQUARES[:300]
+    assert run_command(root, "retry", pool.job).returncode == 0
 
 
 def test_root_gets_all_calls_of_a_map_that_has_no_results(client, functions):

@@ -189,11 +189,13 @@ def test_reserved_cores_are_not_shared(pool, tmp_path, caplog):
     assert "no worker is large enough for 3 cores, 1" in warning
 
 
-def test_attach_warns_of_an_unfinished_map_and_keeps_large_results_on_disk(client, pool, tmp_path, caplog, monkeypatch):
+def test_attach_refuses_an_unfinished_map_and_keeps_large_results_on_disk(client, pool, tmp_path, caplog, monkeypatch):
     monkeypatch.setattr("swarm.apps.functions.pool.collector.MAX_ATTACHED_BYTES", 0)
     with swarm.Pool(client=client) as first:
         next(first.map(tasks.wait_for, [str(tmp_path)] * 9, [{1}] * 9, buffersize=1))
-        pool.attach(first.job)
+        with pytest.raises(swarm.errors.SwarmError, match="is incomplete"):
+            pool.attach(first.job)
+        pool.attach(first.job, partial=True)
         assert "may be incomplete" in caplog.text
         first.submit(tasks.wait_for, str(tmp_path), {2})
     caplog.clear()

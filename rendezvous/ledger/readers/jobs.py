@@ -223,7 +223,7 @@ class JobReader(Reader):
                 has_unverified_login, interrupted_at,
                 CASE WHEN seen_at + :silence_s < CASE WHEN is_open = 1 THEN (
                     SELECT value FROM counters WHERE name = 'ledger_time') ELSE interrupted_at END
-                THEN seen_at END AS abandoned_at
+                THEN seen_at WHEN seen_at IS NULL THEN interrupted_at END AS abandoned_at
             FROM jobs WHERE n IN (SELECT value FROM json_each(:jobs))
         """
         jobs = {row.n: row for row in self._database.rows(sql, jobs=job_numbers, silence_s=MAX_SILENCE_S)}

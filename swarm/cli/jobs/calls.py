@@ -9,10 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from swarm.apps.crawler.reports import catalog
+from swarm.cli.output import format_advice
 from swarm.cli.tables import Short, print_pairs, print_table
+from swarm.client.results import list_failed_calls
 from swarm.content.call_reports import decode_report
 from swarm.content.calls import read_away_s, read_bundle
-from swarm.content.task_names import measure_elapsed_s, name_task, read_call_number, read_error
+from swarm.content.task_names import is_call_task, measure_elapsed_s, name_task, read_call_number, read_error
 from swarm.model import Status
 from swarm.system.text.counts import format_counts
 from swarm.system.text.durations import format_run_time, format_time
@@ -31,6 +34,21 @@ MAX_OUTPUT_LINES: Final = 20
 def fetch_summary(client: Client, job: str) -> CallSummary:
     """Return the summary of a job's calls."""
     return client._connection.call("GET", f"/v1/jobs/{job}/calls", CallSummary)
+
+
+def describe_grouped_failures(client: Client, job: str) -> str | None:
+    """Describe the failed calls of a job's completed groups, if there are any. Only the groups' results record them."""
+    first = next(client.tasks(job=job), None)
+    if first is None or not is_call_task(first):
+        return None
+    count = 0
+    for task in client.tasks(job=job, status=Status.COMPLETED):
+        if task.spec.get("group") and (result := client.result(task, raw=True)) is not None:
+            count += len(list_failed_calls(result))
+    if not count:
+        return None
+    finding = catalog.FAILED_CALLS.create(count, job=job)
+    return f"{finding.message}\n{format_advice(finding.remedy)}"
 
 
 def describe_run_times(times: RunTimes | None) -> str | None:

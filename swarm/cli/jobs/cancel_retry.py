@@ -8,10 +8,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from swarm.apps.crawler.reports.decisions import ExitCode
 from swarm.cli.base import as_json, connect, is_logged_in, print_notice
+from swarm.cli.jobs.calls import describe_grouped_failures
 from swarm.cli.output import print_json
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
+from swarm.model import REPLACED, Status
 from swarm.system.process.command_line import Command
 from swarm.system.text.counts import number_of
 
@@ -36,10 +39,11 @@ def cancel(id_: str, as_json: bool) -> None:
 )
 @click.argument("id_", metavar="JOB|TASK")
 @as_json
-def retry(id_: str, as_json: bool) -> None:
+def retry(id_: str, as_json: bool) -> int:
     """Requeue a job's failed tasks, or a single task, and reset their attempt counts.
 
-    A running call whose worker is offline moves to another worker.
+    A running call whose worker is offline moves to another worker. Exits with code 4 if the job has failures that
+    cannot be retried, such as calls within a group.
     """
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
@@ -51,6 +55,21 @@ def retry(id_: str, as_json: bool) -> None:
             job = client.task(id_).job if "task" in response else id_
             print_notice(f"to fetch the pages, run: swarm watch {job}")
             print_notice("repeat any local options, such as --rate or --allow-private")
+        if "task" in response:
+            return ExitCode.OK
+        return _report_remaining_failures(client, id_, has_skipped=bool(response.get("faults")))
+
+
+def _report_remaining_failures(client: Client, job: str, *, has_skipped: bool) -> ExitCode:
+    """Print the failures that a retry has left. A replaced task is none, because its call has another task."""
+    code = ExitCode.OK
+    if has_skipped and any(task.reason != REPLACED for task in client.tasks(job=job, status=Status.FAILED)):
+        print_notice(f"some failed tasks were not requeued; to list them, run: swarm ls {job} --status failed")
+        code = ExitCode.INCOMPLETE
+    if failures := describe_grouped_failures(client, job):
+        print_notice(f"not requeued: {failures}")
+        code = ExitCode.INCOMPLETE
+    return code
 
 
 def _refuse_abandoned_calls(client: Client, id_: str) -> None:

@@ -91,15 +91,22 @@ def ls(job: str | None, status: str | None, limit: int, everything: bool, as_jso
             job = latest_job(client, job)
             with expect_job(client, job):
                 client.job(job)
-        tasks = itertools.islice(client.tasks(job=job, status=Status(status) if status else None), count)
-        if as_json:
-            print_json_lines(tasks)
-            return
-        listed = [*tasks]
-        if listed and all(map(is_call_task, listed)):
-            calls.print_calls(listed, _load_worker_names(client))
-        else:
-            _print_tasks(listed)
+        _list_tasks(client, job, Status(status) if status else None, count, as_json=as_json)
+
+
+def _list_tasks(client: Client, job: str | None, status: Status | None, count: int | None, *, as_json: bool) -> None:
+    grouped_failures = None
+    if job is not None and status is Status.FAILED:
+        grouped_failures = calls.describe_grouped_failures(client, job)
+    tasks = itertools.islice(client.tasks(job=job, status=status), count)
+    if as_json:
+        print_json_lines(tasks)
+    elif (listed := [*tasks]) and all(map(is_call_task, listed)):
+        calls.print_calls(listed, _load_worker_names(client))
+    elif listed or not grouped_failures:
+        _print_tasks(listed)
+    if grouped_failures:
+        print_notice(grouped_failures)
 
 
 def _job_row(job: JobView, now: float, *, has_costs: bool) -> tuple[object, ...]:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
+import sqlite3
 import time
 from pathlib import Path
 from typing import Any
@@ -117,3 +119,24 @@ async def test_abandoned_job_is_never_complete(tmp_path: Path, monkeypatch: pyte
         assert list_codes() == ["abandoned", "unfinished"]
         await api.server.ledger.call(CloseAbandonedJobs(is_drop_in=False, before=time.time() + 60))
         assert (await api.operator.get(f"/v1/jobs/{job}/report")).data["findings"][0]["code"] == "abandoned"
+
+
+@pytest.mark.parametrize(("endings", "verdict"), [(["cancel"], "incomplete"), (["close", "cancel"], "complete")])
+async def test_job_is_complete_only_if_it_was_closed(tmp_path: Path, endings: list[str], verdict: str) -> None:
+    async with running_api(tmp_path) as api:
+        job = await open_job(api.operator)
+        for action in ("heartbeat", *endings, "heartbeat"):
+            await api.operator.post(f"/v1/jobs/{job}/{action}", {} if action == "heartbeat" else None)
+        assert (await api.operator.get(f"/v1/jobs/{job}/report")).data["verdict"] == verdict
+
+
+@pytest.mark.parametrize(("silence_s", "verdict"), [(10, "complete"), (100, "incomplete")])
+async def test_job_that_was_cancelled_in_0_8_keeps_its_verdict(tmp_path: Path, silence_s: int, verdict: str) -> None:
+    database = tmp_path / "ledger.db"
+    async with running_api(tmp_path, ledger=str(database)) as api:
+        job = await open_job(api.operator)
+    with contextlib.closing(sqlite3.connect(database)) as connection, connection:
+        sql = "UPDATE jobs SET is_open = 0, seen_at = created_at, interrupted_at = created_at + ?"
+        connection.execute(sql, [silence_s])
+    async with running_api(tmp_path, ledger=str(database)) as api:
+        assert (await api.operator.get(f"/v1/jobs/{job}/report")).data["verdict"] == verdict

@@ -56,7 +56,9 @@ UNFINISHED: Final = _gap("unfinished", "{progress}", "follow progress with: `swa
 STILL_OPEN: Final = _gap(
     "unfinished", "{progress}", "if its program was killed, end the job with: `swarm cancel {job}`"
 )
-ABANDONED: Final = _gap("abandoned", "its program was last seen at {time}, and may not have submitted all of its calls")
+ABANDONED: Final = _gap(
+    "abandoned", "its program did not close the job, so some calls may be missing", "run the program again"
+)
 NO_ROWS: Final = _gap("no_rows", "no page yielded a row", "test the fields on one page with `swarm try`")
 ALL_OPTED_OUT: Final = _gap(
     "no_rows", "every page opted out of the job's purpose or yielded no row", "ask the site's owner for permission"

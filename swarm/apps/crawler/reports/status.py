@@ -14,7 +14,6 @@ from swarm.client.jobs.remedies import build_remedy
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.model import TERMINAL, Status
 from swarm.system.text.counts import number_of
-from swarm.system.text.durations import format_time
 from swarm.wire import CrawlRules, CrawlView, JobView
 
 if TYPE_CHECKING:  # they import the parsers, which would delay swarm ls
@@ -48,7 +47,7 @@ def list_status_findings(
     if cancelled := job.counts.get(Status.CANCELLED):
         yield catalog.CANCELLED.create(cancelled)
     if job.abandoned_at is not None:
-        yield catalog.ABANDONED.create(time=format_time(job.abandoned_at))
+        yield catalog.ABANDONED.create()
     if not job.done:
         yield _report_unfinished(job)
     for warning in job.warnings:

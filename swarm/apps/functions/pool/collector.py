@@ -177,11 +177,16 @@ class Collector:
                 self._threads.start(partial(self._look_up, task, call.future, call.looked_up), "pool_look_up")
             return call.future, call.looked_up
 
-    def follow_job(self, job: JobId) -> list[CallFuture[Any]]:
+    def follow_job(self, job: JobId, *, accepts_partial: bool) -> list[CallFuture[Any]]:
         """Return the futures of a job's calls, in the order of their submission."""
         client = self._connect()
         job = match_job(client.jobs(), job, is_change=False) or job
         status = client.job(job)  # read first, because the job may get its last calls during the listing
+        if not accepts_partial and (status.is_open or status.abandoned_at is not None):
+            raise SwarmError(
+                f"job {job} is incomplete: its program {_describe_program(status)}, so some calls may be missing",
+                hint="to collect the calls that it has submitted, use: pool.attach(JOB, partial=True)",
+            )
         waiting: dict[TaskId, _AttachedTask] = {}
         routes: dict[str, Route] = {}
         futures: list[CallFuture[Any]] = []
@@ -287,8 +292,12 @@ def _fail_all(futures: Sequence[CallFuture[Any]], error: BaseException | None) -
 
 def _warn_if_partial(job: JobView, calls: int) -> None:
     if job.is_open or job.is_interrupted:
-        state = "is still running or was killed" if job.is_open else "was interrupted"
+        state = _describe_program(job)
         POOL_LOG.warning("Job %s may be incomplete: its program %s. Calls submitted: %d.", job.id, state, calls)
+
+
+def _describe_program(job: JobView) -> str:
+    return "is still running or was killed" if job.is_open else "was interrupted"
 
 
 def _bind(future: F, task: TaskId) -> F:

@@ -224,7 +224,7 @@ class Dispatcher:
     def cancel_waiting(self) -> None:
         """Cancel the calls that do not count as running. If that is all of them, stop."""
         if not self._swarm.protected_calls:
-            self.abort()
+            self.terminate()
         for backlog in self._list_backlogs():
             backlog.future.cancel()
         for call in reversed(self._list_pending()):
@@ -237,8 +237,18 @@ class Dispatcher:
             self._cancelled.append(call)
             self._changed.notify_all()
 
+    def terminate(self) -> None:
+        """Cancel the unfinished calls, and stop. If there are none, the job is closed as usual, and so is complete."""
+        with self._changed:
+            futures = [call.future for call in self._pending.values()]
+            is_complete = not self._backlogs and all(one.done() and not one.cancelled() for one in futures)
+        if is_complete:
+            self.close()
+        else:
+            self.abort()
+
     def abort(self) -> None:
-        """Cancel the unfinished calls, and stop."""
+        """Cancel the unfinished calls and the job, and stop."""
         self._stop(None)
 
     def ignore_at_exit(self) -> None:

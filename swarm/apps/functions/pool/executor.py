@@ -322,16 +322,21 @@ class Pool(Executor):
             remember_directories(self.job)
         return self.job
 
-    def attach(self, job: JobId) -> list[CallFuture[Any]]:
+    def attach(self, job: JobId, *, partial: bool = False) -> list[CallFuture[Any]]:
         """Return futures for the calls of another pool's job, in the order of their submission.
 
         The job may also be given by its name or short ID. As with ``get_future``, shutting down neither waits for
-        those calls nor cancels them. It warns if the job's program may not have submitted all of its calls.
+        those calls nor cancels them.
+
+        Args:
+            job: The job.
+            partial: Return the calls that were submitted, even if the job's program has not closed it.
 
         Raises:
             ApiError: There is no such job.
+            SwarmError: The job's program is still running or was interrupted, so some calls may be missing.
         """
-        return self._get_collector().follow_job(job)
+        return self._get_collector().follow_job(job, accepts_partial=partial)
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Accept no more calls, and close the job once the submitted ones have finished.
@@ -353,11 +358,12 @@ class Pool(Executor):
     ) -> None:
         runs_tasks = self._chosen is not None and not self._chosen[0].protected_calls
         has_given_up = runs_tasks and isinstance(error, TimeoutError) and not isinstance(error, TaskError)
-        is_interrupted = isinstance(error, KeyboardInterrupt) or (
-            runs_tasks and not isinstance(error, Exception | None)
-        )
-        if (has_given_up or is_interrupted) and (dispatcher := self._close()) is not None:
-            dispatcher.abort()
+        is_exiting = runs_tasks and not isinstance(error, Exception | None)
+        if (dispatcher := self._close()) is not None:
+            if has_given_up or isinstance(error, KeyboardInterrupt):
+                dispatcher.abort()
+            elif is_exiting:
+                dispatcher.terminate()
         self.shutdown()
 
     def _prepare(self, draft: Draft) -> Dispatcher:

@@ -300,6 +300,7 @@ class Feed:
             self._store(zip(itertools.count(call.number), outcomes))
             del self._tasks[call.number]
             succeed(call.future, None)
+            self._send_waiting()  # the reader may shut the pool down as soon as it has the last outcome
 
     def _finish(self, number: int, size: int, future: Future[Any]) -> None:
         """Make a task's future the outcome of each of its calls, unless they have their own."""
