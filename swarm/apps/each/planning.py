@@ -24,6 +24,7 @@ from swarm.apps.functions.code.installed import Installed
 from swarm.apps.functions.privacy.files import check_file, refuse_secret_files
 from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.search import search_data
+from swarm.apps.functions.privacy.variables import is_terminal_variable
 from swarm.apps.functions.programs import read_script
 from swarm.content.environment import CHECKPOINT_VARIABLE, MACHINE_VARIABLES
 from swarm.content.layout import find_root
@@ -222,7 +223,7 @@ class Plan:
         for path in self.common:
             self._refuse_secret_files(path)
         provided = {*MACHINE_VARIABLES, *self.variables, *self.installed.list_variables(), CHECKPOINT_VARIABLE}
-        for name in _VARIABLE.findall(scripts):
+        for name in itertools.filterfalse(is_terminal_variable, _VARIABLE.findall(scripts)):
             if name in os.environ and name not in provided and f"{name}=" not in scripts and not self.accepts_gaps:
                 hint = f"to send it, add --env {name}\n{_ACCEPT_HINT}"
                 raise GapError(f"the command reads the variable {name}, which is not sent", hint=hint)

@@ -67,6 +67,7 @@ class Needs:
         start_guest: Starts a child for sent code, given its variables. Such a child runs no other calls.
         reuse_key: An idle child of another owner may be renewed for this call, if it was started with the same key.
         checkpoint: The directory of the call's checkpoint. Its child is new, and runs no other call.
+        entry: The function of sent code that the child calls. See ``ChildProcess.is_dedicated``.
     """
 
     function: str
@@ -78,6 +79,7 @@ class Needs:
     start_guest: Callable[[Mapping[str, str]], Awaitable[ChildProcess]] | None = None
     reuse_key: str | None = None
     checkpoint: Path | None = None
+    entry: str | None = None
 
 
 @attrs.define(eq=False)
@@ -88,6 +90,8 @@ class _Child:
     resources: Resources | None = None
     gpus: tuple[str, ...] = ()
     reuse_key: str | None = None
+    #: That of its last call.
+    entry: str | None = None
     functions: set[str] = attrs.field(factory=set)
     #: Its memory after the first call of the last function that was new to it.
     baseline_bytes: int = 0
@@ -226,6 +230,7 @@ class Children:
         try:
             child = await self._reuse_idle(needs) or await self._start_another(needs)
             activity.process = child.process
+            child.entry = needs.entry
             child.job = None if needs.owner is None else activity.presence.job
             try:
                 yield child.process
@@ -244,6 +249,8 @@ class Children:
 
     async def _take_idle(self, needs: Needs) -> _Child | None:
         def is_usable(child: _Child) -> bool:
+            if child.process.is_dedicated and child.entry != needs.entry:
+                return False
             is_unclaimed = child.process.owner is None and needs.start_guest is None
             return child.resources == needs.resources and (is_unclaimed or child.process.owner == needs.owner)
 

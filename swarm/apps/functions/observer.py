@@ -53,6 +53,8 @@ from swarm.content.layout import find_root
 _SYSTEM: Final = re.compile(r"/(\.|(bin|dev|etc|lib\d*|opt|proc|run|sbin|sys|usr|var)(/|$))")
 #: A drop-in's result may have the value of ``PATH``, which must then not seem to name a temporary file.
 _SHARED_MEMORY: Final = "/dev/shm"  # noqa: S108 -- each sandbox has its own
+#: The paths of ``pool.put``, in which a model's loader looks for optional files. The caller has no such paths.
+_INPUTS: Final = "../inputs/"
 #: The number of a command's arguments, and of the words in each, that may name files.
 _MAX_WORDS: Final = 30
 #: The number of removed temporary files that a report names.
@@ -172,6 +174,8 @@ class Observer(Reporter):
         if frame is None or self._is_in_checkpoint(os.fsdecode(path)):
             return None
         name = self._shorten(os.path.abspath(os.fsdecode(path)))
+        if name.startswith(_INPUTS):
+            return None
         if self._is_own(frame):
             return name
         is_internal = get_package(frame) in ("importlib", "importlib_metadata", "inspect", "linecache", "swarm")

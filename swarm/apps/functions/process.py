@@ -68,6 +68,9 @@ class ChildProcess:
     def __init__(self, launch: Launch, *, output: Capture | None = None, keeps_files: bool = False) -> None:
         self.versions: dict[str, str | None] = {}
         self.owner: str | None = None
+        #: It runs no other function, because it may have cached a default for something that it has looked for. If f()
+        #: has read a variable, only a new process can show whether g() needs that too.
+        self.is_dedicated = False
         self.calls_left = math.inf
         self.pid = 0
         self.stamps: dict[str, str] = {}

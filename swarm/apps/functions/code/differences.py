@@ -26,6 +26,7 @@ from swarm.apps.functions.code.usage import find_distribution
 from swarm.apps.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
 from swarm.apps.functions.imports import find_spec, resolve_import
 from swarm.apps.functions.privacy.known import is_dotenv
+from swarm.apps.functions.privacy.variables import is_terminal_variable
 from swarm.content.environment import (
     HOME,
     MACHINE_VARIABLES,
@@ -135,7 +136,7 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
         yield Difference(Kind(kind), name)
     elif kind == Kind.VARIABLE:
-        yield from (Difference(Kind.VARIABLE, one) for one in _compare_variables(name) if one not in MACHINE_VARIABLES)
+        yield from _find_variables(name)
     elif kind in _PATH_KINDS and (path := next(_find_paths(kind, name, project), None)):
         yield Difference(_PATH_KINDS[kind], show_path(Path(path)))
 
@@ -192,6 +193,12 @@ def _find_program(name: str, project: Project) -> Iterator[Difference]:
         yield Difference(Kind.VARIABLE, function)
     elif shutil.which(name) and not _find_unsent_wheel(name, project):
         yield Difference(Kind.PROGRAM, name)
+
+
+def _find_variables(observed: str) -> Iterator[Difference]:
+    for name in _compare_variables(observed):
+        if name not in MACHINE_VARIABLES and not is_terminal_variable(name):
+            yield Difference(Kind.VARIABLE, name)
 
 
 def _compare_variables(observed: str) -> list[str]:

@@ -49,14 +49,16 @@ _RUNTIME_PREFIXES: Final = ("LC_CTYPE", "LD_", "PYTHON", "SWARM_", "KMP_", "MPLB
 #: An added host's sandbox has its own locale files, shell, Python environment, directories and route to the network.
 _SYSTEM_PREFIXES: Final = ("LC_", "CONDA_", "VIRTUAL_ENV", "XDG_")
 _SYSTEM_NAMES: Final = frozenset({"BASH_ENV", "LOCPATH", "SHELL"})
-#: These differ between two terminals, so a run could not be resumed in another if its calls had them.
+#: These differ between two terminals, so a run could not be resumed in another if its calls had them. A prefix must
+#: not match a program's setting, such as ``TERM_MONTHS``.
 _TERMINAL_PREFIXES: Final = (
-    *("ALACRITTY_", "GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_"),
-    *("TMUX", "VSCODE_", "WEZTERM_", "WT_", "ZELLIJ"),
+    *("ALACRITTY_", "GNOME_", "ITERM_", "KITTY_", "KONSOLE_", "TERM_PROGRAM", "TERMINFO"),
+    *("TMUX", "VSCODE_", "VTE_VERSION", "WEZTERM_", "ZELLIJ"),
 )
 _TERMINAL_NAMES: Final = frozenset(
     {"COLORTERM", "GPG_TTY", "INVOCATION_ID", "JOURNAL_STREAM", "JPY_PARENT_PID", "LS_COLORS", "MOTD_SHOWN", "PS1"}
     | {"STY", "SYSTEMD_EXEC_PID", "TERMCAP", "WINDOWID", "WSL_INTEROP"}
+    | {"COLORFGBG", "COLUMNS", "LINES", "NO_COLOR", "TERM_FEATURES", "TERM_SESSION_ID", "WT_PROFILE_ID", "WT_SESSION"}
 )
 _NO_GPU: Final = ("", "-1")
 
@@ -82,7 +84,7 @@ def list_doubtful(environment: Mapping[str, str]) -> list[str]:
     They may be settings, so every lookup of one matters. A library's search for an optional token does not.
     """
     variables = _list_unmarked(environment)
-    return sorted(name for name in variables.keys() - _select_harmless(variables) if not _describes_terminal(name))
+    return sorted(name for name in variables.keys() - _select_harmless(variables) if not is_terminal_variable(name))
 
 
 def _select_harmless(variables: Mapping[str, str]) -> dict[str, str]:
@@ -125,10 +127,11 @@ def _describes_machine(name: str) -> bool:
         return False
     if name in _SYSTEM_NAMES or name.startswith(_SYSTEM_PREFIXES) or name.lower().endswith("_proxy"):
         return True
-    return _describes_terminal(name) or _is_reserved(name)
+    return is_terminal_variable(name) or _is_reserved(name)
 
 
-def _describes_terminal(name: str) -> bool:
+def is_terminal_variable(name: str) -> bool:
+    """Return whether a variable describes a terminal. Each machine has its own, so a difference is never a gap."""
     return name in _TERMINAL_NAMES or name in _DISPLAY_VARIABLES or name.startswith(_TERMINAL_PREFIXES)
 
 

@@ -209,6 +209,7 @@ class CodeExecutor(FunctionExecutor):
             owner=f"{task.job} {setup}",
             start_guest=partial(self._start_child, call, task, environment, snapshot, tools),
             reuse_key=reuse_key,
+            entry=call.entry,
         )
 
     def _is_renewable(self, code: SentCode) -> bool:

@@ -48,7 +48,7 @@ from swarm.apps.functions.worker.sandbox import (
     list_python_variables,
 )
 from swarm.content.calls import SentCode
-from swarm.content.environment import CHECKPOINT_VARIABLE, SYSTEM_PATH, TELEMETRY_VARIABLES
+from swarm.content.environment import CHECKPOINT_VARIABLE, SYSTEM_PATH, TELEMETRY_VARIABLES, Kind
 from swarm.content.installed import Installation
 from swarm.content.layout import CODE_LAYER, LAYOUT_FILE, MOUNT_POINT, PREFIX_VARIABLE, SNAPSHOT_LAYER, Layout
 from swarm.content.locales import DEFAULT_LOCALE
@@ -73,6 +73,8 @@ RENEWAL_TIMEOUT_S: Final = 60.0
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
+#: Most libraries look for optional packages. A pool adds those that it has, so they dedicate no process.
+_PACKAGE_KINDS: Final = (Kind.METADATA, Kind.MODULE, Kind.PLUGINS)
 
 
 class GuestProcess(ChildProcess):
@@ -169,6 +171,8 @@ class GuestProcess(ChildProcess):
 
     async def finish_call(self, response: Response, tools: Tools) -> None:
         self._needs_replacement = response.is_crowded
+        if response.environment is not None:
+            self.is_dedicated |= any(kind not in _PACKAGE_KINDS for kind, _ in response.environment.observations)
         if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:
             with self.open_returned(Path(os.fsdecode(response.changes_path))) as archive:
                 await self.capture.relay.add_changes(archive, tools, has_failed=response.reason is not None)
