@@ -32,6 +32,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("runspider")]
 
 FEATURES = Path(__file__).with_name("spiders") / "features.py"
 PROXIES = FEATURES.with_name("proxies.py")
+DOWNLOADS = FEATURES.with_name("downloads.py")
 DOCS = (PROJECT / "docs/scrapy.md").read_text()
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 PAGES = 6
@@ -151,6 +152,55 @@ def test_proxies_are_used_as_in_plain_scrapy_and_their_passwords_stay_out_of_ite
     assert "hunter2" not in log
     assert [log.count(f"meta['{key}'] is overruled") for key in ("download_maxsize", "verbatim_url")] == [1, 1]
     assert re.search(r"1 request failed: bad_request\s.*a proxy URL must be http://", log)
+
+
+DOWNLOAD_PAGES: dict[str, Page] = {
+    **dict.fromkeys(("/", "/page", "/secret", "/target"), reply(b"tea", headers=HTML)),
+    "/robots.txt": reply(b"User-agent: *\nDisallow: /secret"),
+    "/moved": reply(b"see the other page", 301, {"Location": "/target"}),
+    "/empty": reply(b""),
+    "/hangs-up": b"",
+}
+
+
+def choose_downloads(part: str, url: str, output: Path) -> list[str]:
+    """Return the arguments that run one part of the spider in ``downloads.py``."""
+    values = (f"part={part}", f"site={url}", f"directory={output.parent}")
+    return [str(DOWNLOADS), *(word for value in values for word in ("-a", value)), "-L", "INFO", "-O", str(output)]
+
+
+def test_named_download_handler_is_overruled_for_http(root: Root, tmp_path: Path) -> None:
+    with open_site(DOWNLOAD_PAGES) as site:
+        log = finish(start(root, tmp_path, *choose_downloads("handlers", site.url, tmp_path / "items.jsonl")))
+
+    assert read_items(tmp_path / "items.jsonl") == [
+        {"path": "/page", "handler": "other", "body": "tea"},
+        {"path": "data:,inline", "handler": "inline", "body": "inline"},
+    ]
+    assert all("task-swarm" in request.headers["user-agent"] for request in site.requests)
+    assert "1 request skipped: robots" in log
+    assert log.count("DOWNLOAD_HANDLERS_BY_NAME is overruled") == log.count("meta['download_handler'] is over") == 1
+
+
+def test_bodies_are_written_to_files_as_in_plain_scrapy(root: Root, tmp_path: Path) -> None:
+    with open_site(DOWNLOAD_PAGES) as site:
+        plain = choose_downloads("files", site.url, tmp_path / "plain.jsonl")
+        subprocess.run([sys.executable, "-m", "scrapy", "runspider", *plain], check=True, capture_output=True)
+        finish(start(root, tmp_path, *choose_downloads("files", site.url, tmp_path / "swarm.jsonl")))
+
+    items = read_items(tmp_path / "swarm.jsonl")
+    assert items == read_items(tmp_path / "plain.jsonl")
+    assert {item["path"]: item["body"] for item in items} == {"/page": "tea", "/target": "tea", "/empty": ""}
+
+
+def test_only_unhandled_download_errors_make_a_run_incomplete(root: Root, tmp_path: Path) -> None:
+    output = tmp_path / "items.jsonl"
+    with open_site(DOWNLOAD_PAGES) as site:
+        finish(start(root, tmp_path, *choose_downloads("harmless", site.url, output)))
+        log = finish(start(root, tmp_path, *choose_downloads("failures", site.url, output)), code=4)
+
+    assert "2 download errors that no errback handled" in log
+    assert "1 request failed: connect" in log
 
 
 @contextlib.contextmanager

@@ -83,6 +83,8 @@ class Finish(msgspec.Struct, tag="finish"):
     errors: tuple[int, str]
     #: The same for feed exports.
     feed_errors: tuple[int, str]
+    #: The same for download errors that no errback handled, other than the bridge's failures.
+    download_errors: tuple[int, str]
     has_items: bool
 
 

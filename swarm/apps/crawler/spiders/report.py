@@ -23,7 +23,12 @@ if TYPE_CHECKING:
 def report_spider(job: JobView, totals: Totals, finish: Finish) -> JobReport:
     """Report on the requests without a response, the responses that the spider ignored, and its errors."""
     findings = [*_list_failures(totals), *_list_ignored(totals, finish)]
-    for kind, (count, example) in ((catalog.SPIDER_ERRORS, finish.errors), (catalog.FEED_ERRORS, finish.feed_errors)):
+    errors = {
+        catalog.DOWNLOAD_ERRORS: finish.download_errors,
+        catalog.SPIDER_ERRORS: finish.errors,
+        catalog.FEED_ERRORS: finish.feed_errors,
+    }
+    for kind, (count, example) in errors.items():
         if count:
             findings.append(kind.create(count, example))
     if finish.reason != "finished":  # a spider that has enough items closes itself

@@ -28,8 +28,10 @@ import socket
 import struct
 from base64 import b64decode
 from collections import Counter
+from pathlib import Path
 from typing import Any, ClassVar
 from urllib.parse import quote, urlsplit
+from weakref import WeakSet
 
 import scrapy
 from scrapy import Request, exceptions, signals
@@ -63,6 +65,7 @@ _REPLACED_SETTINGS = {
     "DOWNLOAD_TIMEOUT": "each worker has its own timeout",
     "DOWNLOAD_MAXSIZE": "each worker has its own size limit",
     "DOWNLOAD_BIND_ADDRESS": "workers use their own addresses",
+    "DOWNLOAD_HANDLERS_BY_NAME": "workers download all http and https URLs, without a browser",
     "DOWNLOADER_CLIENTCONTEXTFACTORY": "workers always verify certificates",
     "DOWNLOADER_CLIENT_TLS_CIPHERS": "workers use their own TLS settings",
     "DOWNLOADER_CLIENT_TLS_METHOD": "workers use their own TLS settings",
@@ -70,6 +73,7 @@ _REPLACED_SETTINGS = {
 #: The same for the keys of ``Request.meta``.
 _REPLACED_META = {
     "bindaddress": _REPLACED_SETTINGS["DOWNLOAD_BIND_ADDRESS"],
+    "download_handler": _REPLACED_SETTINGS["DOWNLOAD_HANDLERS_BY_NAME"],
     "download_maxsize": _REPLACED_SETTINGS["DOWNLOAD_MAXSIZE"],
     "verbatim_url": "the swarm normalizes URLs",
 }
@@ -141,6 +145,9 @@ class Connection:
         self._errors = (0, "")
         #: The same for feed exports.
         self._feed_errors = (0, "")
+        #: The same for download errors that no errback handled, except the swarm's own, which the bridge counts.
+        self._download_errors = (0, "")
+        self._swarm_errors: WeakSet[Exception] = WeakSet()
         self.stored_keys: set[str] = set()
 
     def start(self, crawler: Crawler, notes: list[str]) -> None:
@@ -154,6 +161,7 @@ class Connection:
             message[0]["salt"].encode(), manages_cookies=crawler.settings.getbool("COOKIES_ENABLED")
         )
         crawler.signals.connect(self._listen, signals.spider_opened)
+        crawler.signals.connect(self._watch_download_errors, signals.spider_opened)
         crawler.signals.connect(self._record_close, signals.spider_closed)
         crawler.signals.connect(self._report_finish, signals.engine_stopped)  # feeds are stored by then
         crawler.signals.connect(self._record_error, signals.spider_error)
@@ -191,7 +199,9 @@ class Connection:
             request, deferred = self._pending.pop(fields["key"])
             if fields["type"] == "failure":
                 self._keys.release(fields["key"])
-                deferred.errback(_build_error(fields))
+                error = _build_error(fields)
+                self._swarm_errors.add(error)
+                deferred.errback(error)
             else:
                 request.meta["download_latency"] = fields["took_s"]  # AutoThrottle must not count time in the queue
                 deferred.callback(_build_response(request, fields, body))
@@ -211,8 +221,9 @@ class Connection:
             return
         stats = sender.stats.get_stats()
         ignored = {name.removeprefix(_IGNORED): count for name, count in stats.items() if name.startswith(_IGNORED)}
-        fields = {"ignored": ignored, "has_items": "item_scraped_count" in stats, "feed_errors": self._feed_errors}
-        self._send({"type": "finish", "reason": self._reason, "errors": self._errors, **fields})
+        fields = {"reason": self._reason, "ignored": ignored, "has_items": "item_scraped_count" in stats}
+        errors = {"errors": self._errors, "feed_errors": self._feed_errors, "download_errors": self._download_errors}
+        self._send({"type": "finish", **fields, **errors})
 
     def _record_error(self, failure: Any, response: Response | None) -> None:
         count, example = self._errors
@@ -220,6 +231,22 @@ class Connection:
             error = f"{failure.type.__name__}: {failure.getErrorMessage()}"
             example = f"{response.url}: {error}" if isinstance(response, Response) else error
         self._errors = count + 1, example
+
+    def _watch_download_errors(self, sender: Any) -> None:
+        """Count the download errors that no errback handles. Scrapy has no signal for them, but formats each one.
+
+        That leaves out the requests that it drops on purpose with ``IgnoreRequest``, such as those to other sites.
+        """
+        format_error = sender.logformatter.download_error
+
+        def record_error(failure: Any, request: Request, *arguments: Any, **options: Any) -> Any:
+            if failure.value not in self._swarm_errors:
+                count, example = self._download_errors
+                error = f"{request.url}: {failure.type.__name__}: {failure.getErrorMessage()}"
+                self._download_errors = count + 1, example or error
+            return format_error(failure, request, *arguments, **options)
+
+        sender.logformatter.download_error = record_error
 
     def _record_feed_error(self, record: logging.LogRecord) -> bool:
         """Count an error of a feed export, which Scrapy only logs. As a logging filter, keep every record."""
@@ -328,6 +355,16 @@ def _build_response(request: Request, fields: dict[str, Any], body: bytes) -> Re
     )
 
 
+def _wants_body_file(request: Request) -> bool:
+    return scrapy.version_info >= (2, 20) and bool(request.meta.get("body_file"))
+
+
+def _move_body_to_file(response: Response, path: str | os.PathLike[str]) -> Response:
+    Path(path).write_bytes(response.body)
+    fields = {name: getattr(response, name) for name in ("url", "status", "headers", "flags", "protocol")}
+    return scrapy.http.BodyFileResponse(**fields, body_file=path)
+
+
 def _build_error(fields: dict[str, Any]) -> Exception:
     if fields["reason"] == "robots":
         return exceptions.IgnoreRequest("Forbidden by robots.txt")
@@ -349,7 +386,10 @@ class SwarmDownloadHandler:
         return cls()
 
     async def download_request(self, request: Request) -> Response:
-        return await maybe_deferred_to_future(self.connection.download(request))
+        response: Response = await maybe_deferred_to_future(self.connection.download(request))
+        if _wants_body_file(request):
+            return _move_body_to_file(response, request.meta["body_file"])
+        return response
 
     async def close(self) -> None:
         """Do nothing. The connection lasts as long as the process."""
@@ -372,7 +412,9 @@ class ReplayMiddleware:
     """Serve stored responses ahead of the downloader, like ``HttpCacheMiddleware``, so that they skip its delays."""
 
     async def process_request(self, request: Request, spider: object = None) -> Response | None:
-        deferred = SwarmDownloadHandler.connection.replay(request) if request.url.startswith("http") else None
+        if not request.url.startswith("http") or _wants_body_file(request):  # the downloader manages temporary files
+            return None
+        deferred = SwarmDownloadHandler.connection.replay(request)
         if deferred is None:
             return None
         response: Response = await maybe_deferred_to_future(deferred)
@@ -436,6 +478,24 @@ def _extend(settings: BaseSettings, name: str, entries: dict[Any, Any]) -> None:
     settings.set(name, {**settings.getdict(name), **entries}, _OVERRULE)
 
 
+def _overrule_named_handlers() -> None:
+    """Give every HTTP request to its scheme's handler. ``meta["download_handler"]`` may name any other, even "ftp"."""
+    download = DownloadHandlers.download_request_async
+
+    async def download_by_scheme(handlers: DownloadHandlers, request: Request) -> Response:
+        name = request.meta.get("download_handler")
+        scheme = urlsplit(request.url).scheme
+        if name is None or scheme not in ("http", "https"):
+            return await download(handlers, request)
+        request.meta["download_handler"] = scheme
+        try:
+            return await download(handlers, request)
+        finally:
+            request.meta["download_handler"] = name  # it is part of the fingerprint of a redirect
+
+    DownloadHandlers.download_request_async = download_by_scheme  # type: ignore[method-assign,assignment]
+
+
 def main() -> None:
     if scrapy.version_info < (2, 11):
         sys.exit(f"error: swarm runspider requires Scrapy 2.11 or later, but {sys.executable} has {scrapy.__version__}")
@@ -450,6 +510,8 @@ def main() -> None:
     AddonManager.load_settings = load_settings  # type: ignore[method-assign,assignment]
     # HttpProxyMiddleware removes passwords from meta["proxy"], but must not send this machine's proxy to the workers.
     httpproxy.getproxies = dict  # type: ignore[attr-defined]
+    if scrapy.version_info >= (2, 20):
+        _overrule_named_handlers()
     sys.argv[:2] = ["scrapy"]
     execute()
 
