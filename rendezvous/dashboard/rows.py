@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import importlib.util
 import re
 from collections.abc import Iterable, Mapping
+from http import HTTPStatus
 from typing import Any, Final
 
 import structlog
@@ -12,7 +15,7 @@ from aiohttp import web
 
 from rendezvous.api.resources import ApiServer
 from rendezvous.dashboard.page import Page, PageRequest
-from rendezvous.dashboard.stored_rows import RowCursor, read_rows, write_rows
+from rendezvous.dashboard.stored_rows import RowCursor, find_problem, read_rows, write_rows
 from rendezvous.errors import job_not_found
 from swarm.errors import MalformedInput
 from swarm.model import Refusal
@@ -20,6 +23,8 @@ from swarm.model import Refusal
 log = structlog.get_logger()
 
 PAGE_SIZE: Final = 50
+#: The time for checking a job's results before a download. A result that is not reached can still abort the download.
+CHECK_TIMEOUT_S: Final = 5.0
 #: Format name in ``swarm.apps.crawler.outputs.formats`` → label, file extension and media type.
 DOWNLOAD_FORMATS: Final = {
     "csv": ("CSV", "csv", "text/csv; charset=utf-8"),
@@ -66,14 +71,23 @@ def _parse_cursor(text: str) -> RowCursor | None:
     return RowCursor(match[1], int(match[2]))
 
 
-async def download(server: ApiServer, request: PageRequest) -> web.StreamResponse | Refusal:
-    """Stream all rows extracted so far as a file."""
+async def download(server: ApiServer, request: PageRequest) -> web.StreamResponse | Page | Refusal:
+    """Stream all rows extracted so far as a file. If a result cannot be read, ask before leaving out its rows."""
     job_id, format_name = request.path("id"), request.path("shape")
     job = await server.ledger.read(lambda reader: reader.job(job_id))
     if job is None or format_name not in available_formats():
         return job_not_found(job_id)
+    is_incomplete = request.query("incomplete") == "1"
+    if not is_incomplete:
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(CHECK_TIMEOUT_S):
+                if problem := await find_problem(server.ledger, server.store, job_id):
+                    values = {"job": job, "format": format_name, "problem": problem}
+                    return Page("incomplete_download.html", values, status=HTTPStatus.CONFLICT)
     _, extension, media_type = DOWNLOAD_FORMATS[format_name]
     name = re.sub(r"[^\w.-]+", "-", job.name or "", flags=re.ASCII).strip("-.") or job_id
+    if is_incomplete:
+        name += "-incomplete"
     response = web.StreamResponse(
         headers={
             "Content-Type": media_type,
@@ -84,7 +98,9 @@ async def download(server: ApiServer, request: PageRequest) -> web.StreamRespons
     )
     await response.prepare(request.http)
     try:
-        await write_rows(server.ledger, server.store, job_id, shape=format_name, send=response.write)
+        await write_rows(
+            server.ledger, server.store, job_id, shape=format_name, send=response.write, skip_unreadable=is_incomplete
+        )
     except ConnectionError:  # the client disconnected
         return response
     except Exception as exc:  # noqa: BLE001 -- abort so that a truncated file does not look complete

@@ -62,17 +62,32 @@ async def read_rows(ledger: Ledger, store: RootStore, job: JobId, *, at: RowCurs
     scanned = 0
     async with aclosing(_result_batches(ledger, store, job, at=at)) as batches:
         async for result in _flatten(batches):
+            if result.role in ("detail", "file"):  # no cursor can start here, and its rows' _error has the problem
+                continue
             if len(rows) == limit or scanned == MAX_SCANNED_RESULTS:
                 return Rows(rows=rows, problems=problems, next=RowCursor(result.task))
             scanned += 1
             if result.problem is not None:
-                problems.append(f"{result.subject}: {result.problem}")
+                problems.append(_describe_problem(result))
             offset = at.row if at is not None and at.task == result.task else 0
             task_rows, remaining = _extracted_rows(result)[offset:], limit - len(rows)
             rows += task_rows[:remaining]
             if len(task_rows) > remaining:
                 return Rows(rows=rows, problems=problems, next=RowCursor(result.task, offset + remaining))
     return Rows(rows=rows, problems=problems, next=None)
+
+
+async def find_problem(ledger: Ledger, store: RootStore, job: JobId) -> str | None:
+    """Describe the first of a job's results that cannot be read. Return None if there is none."""
+    async with aclosing(_result_batches(ledger, store, job, at=None)) as batches:
+        async for result in _flatten(batches):
+            if result.problem is not None:
+                return _describe_problem(result)
+    return None
+
+
+def _describe_problem(result: Result) -> str:
+    return f"{result.subject}: {result.problem}"
 
 
 async def _flatten(batches: AsyncIterator[list[Result]]) -> AsyncIterator[Result]:
@@ -101,15 +116,21 @@ async def _result_batches(
     start = None if at is None else await ledger.read(lambda reader: reader.task(at.task))
     position = 0 if start is None else start.position
     async for batch in read_results(ledger, store, job):
-        pages = (result for result in batch if result.role == "list" and result.position >= position)
-        yield [result for result in pages if result.records or result.problem]
+        later = (result for result in batch if result.position >= position)
+        yield [result for result in later if result.problem or (result.role == "list" and result.records)]
 
 
 # ── files ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 async def write_rows(
-    ledger: Ledger, store: RootStore, job: JobId, *, shape: str, send: Callable[[bytes], Awaitable[None]]
+    ledger: Ledger,
+    store: RootStore,
+    job: JobId,
+    *,
+    shape: str,
+    send: Callable[[bytes], Awaitable[None]],
+    skip_unreadable: bool = False,
 ) -> None:
     """Stream all rows that a job has extracted so far.
 
@@ -119,6 +140,10 @@ async def write_rows(
         job: The job's ID.
         shape: A format name from ``swarm.apps.crawler.outputs.formats``.
         send: Sends one chunk, and returns when it can accept the next.
+        skip_unreadable: Leave out the results that cannot be read.
+
+    Raises:
+        SwarmError: A result cannot be read, or the job was deleted.
     """
     from swarm.apps.crawler.outputs.formats import FORMATS
 
@@ -127,6 +152,8 @@ async def write_rows(
     def rows() -> Iterator[Row]:
         while (batch := portal.wait(anext, results, None)) is not None:
             for result in batch:
+                if result.problem is not None and not skip_unreadable:
+                    raise SwarmError(f"cannot read the result of {_describe_problem(result)}")
                 yield from _extracted_rows(result)
         if not portal.wait(ledger.read, lambda reader: reader.has_job(job)):
             raise SwarmError(f"job {job} was deleted during the download")
