@@ -4,6 +4,7 @@ Kubo gives any block to any connected peer, and announces its blocks in the DHT.
 are turned off, or if it neither accepts nor seeks connections beyond loopback. Its configuration must say so, because
 blocks outlast an option such as ``--offline``. The running daemon must agree, because it may predate the configuration.
 A pre-shared key does not close a node, because untrusted workers have that key too.
+Kubo's HTTP gateway serves any block too, even with ``--offline``, so it must stay on loopback.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from swarm.errors import IpfsUnreachable, StoreFull
 log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 2.0
-_LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
+_LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/", "/unix/", "/dns/localhost/", "/dns4/localhost/", "/dns6/localhost/")
 #: Every node lists this listener, which only accepts connections through relays that the node has dialled.
 _RELAYED: Final = "/p2p-circuit"
 #: The libp2p protocols that serve blocks.
@@ -53,6 +54,12 @@ class _Peering(_Model):
 
 class _Addresses(_Model):
     swarm: list[str] | None = None
+    gateway: list[str] | str | None = None
+
+    @property
+    def exposes_gateway(self) -> bool:
+        gateways = [self.gateway] if isinstance(self.gateway, str) else self.gateway or []
+        return not _are_local(filter(None, gateways))
 
 
 class _Bitswap(_Model):
@@ -102,13 +109,14 @@ class _Peers(_Model):
 async def check_access(client: KuboClient, access: StoreAccess) -> None:
     """Record whether Kubo is open, and log a change. A node that forbids the necessary calls counts as open."""
     try:
-        is_public = await _is_open(client)
+        configuration = msgspec.convert(await client.call("config/show"), _Configuration)
+        is_public = await _exposes_gateway(client, configuration, access) or await _serves_peers(client, configuration)
     except (KuboError, msgspec.ValidationError):
         is_public = True
     if is_public and not access.is_public:
         log.warning(
             "results_are_public",
-            reason="Kubo may share its blocks with other IPFS peers, so private jobs are refused",
+            reason="Kubo may share its blocks with other machines, so private jobs are refused",
             hint=STORE_HINT,
         )
     elif access.is_public and not is_public:
@@ -124,8 +132,22 @@ async def watch_access(client: KuboClient, access: StoreAccess) -> None:
             await check_access(client, access)
 
 
-async def _is_open(client: KuboClient) -> bool:
-    configuration = msgspec.convert(await client.call("config/show"), _Configuration)
+async def _exposes_gateway(client: KuboClient, configuration: _Configuration, access: StoreAccess) -> bool:
+    """Return whether the gateway may listen beyond loopback.
+
+    A daemon does not report its gateway's address. If that was 0.0.0.0:8080 and the operator changes it to
+    127.0.0.1:8080, the gateway therefore counts as exposed until the daemon has restarted.
+    """
+    if configuration.addresses.exposes_gateway:
+        with contextlib.suppress(IpfsUnreachable):  # the node is open in any case
+            access.exposed_daemon_start = await client.read_start_time()
+        return True
+    if access.exposed_daemon_start is not None and access.exposed_daemon_start != await client.read_start_time():
+        access.exposed_daemon_start = None
+    return access.exposed_daemon_start is not None
+
+
+async def _serves_peers(client: KuboClient, configuration: _Configuration) -> bool:
     is_isolated = not configuration.seeks_peers and _are_local(configuration.addresses.swarm or ())
     if configuration.shares_blocks and not is_isolated:
         return True

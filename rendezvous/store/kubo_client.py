@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import re
 import secrets
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -23,6 +24,7 @@ from swarm.system.net.error_text import reason_of
 MAX_READ_BLOCKS: Final = 64
 #: A JSON response has a few hundred bytes.
 MAX_RESPONSE_BYTES: Final = 64 * 1024
+MAX_METRICS_BYTES: Final = 16 * 1024 * 1024
 #: The start of a raw CID with the identity hash, which contains its 16 bytes of data.
 INLINE_CID_PREFIX: Final = b"\x01\x55\x00\x10"
 
@@ -144,6 +146,16 @@ class KuboClient:
             if is_not_found(exc):
                 return None
             raise
+
+    async def read_start_time(self) -> str | None:
+        """Return the daemon's start time, which only its metrics have, or None if they are not served."""
+        try:
+            async with self._session.get(f"{self._url}/debug/metrics/prometheus") as response:
+                metrics = await self._read_body(response, MAX_METRICS_BYTES)
+        except (aiohttp.ClientError, TimeoutError) as exc:
+            raise IpfsUnreachable(self.address, reason_of(exc)) from exc
+        match = re.search(rb"^process_start_time_seconds ([\d.e+]+)$", metrics, re.MULTILINE)
+        return match[1].decode() if match else None
 
     async def call(
         self, command: str, options: Options | None = None, form: aiohttp.Payload | None = None

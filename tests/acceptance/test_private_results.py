@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
+import os
+import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+import httpx
 import pytest
+import yaml
 
 from harness.free_port import free_port
 from harness.network.netns import Namespace, two_machines
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import PROJECT, Root, Scene, command, noop, until
-from harness.services.kubo import Kubo, running_kubo
+from harness.services.kubo import Kubo, find_kubo, running_kubo
+from rendezvous.ledger.policy.privacy import StoreAccess
+from rendezvous.store.kubo import open_kubo_store
 from swarm.content.manifest import decode_manifest
 
 pytestmark = [pytest.mark.kubo, pytest.mark.netns]
@@ -106,6 +113,42 @@ def test_outside_kubo_reads_only_ordinary_results(scene: Scene) -> None:
     assert "private_results_exposed" not in list_alerts()
     kubo.command("config", "--json", "Bitswap.Libp2pEnabled", "true")
     until(lambda: "private_results_exposed" in list_alerts(), "the alert that Kubo has been opened")
+
+
+def test_gateway_keeps_a_node_open_until_it_restarts_as_the_compose_file_does(scene: Scene) -> None:
+    here, address, there, _ = scene.closing.enter_context(two_machines())
+    access = StoreAccess()
+    configuration = {
+        "Addresses.Gateway": '"/ip4/0.0.0.0/tcp/8080"',  # as in Kubo's image
+        "HTTPRetrieval.Enabled": "true",
+    }
+
+    async def is_open() -> bool:
+        async with open_kubo_store(kubo.multiaddr) as store:
+            await store.check_access(access)
+        return access.is_public
+
+    def read_from_outside() -> bytes:
+        with there.entered():
+            return httpx.get(f"http://{address}:8080/ipfs/{cid}?format=raw", timeout=TEST_TIMEOUT_S).content
+
+    with here.entered(), running_kubo(scene.directory / "kubo", configuration=configuration) as kubo:
+        cid = kubo.call("block/put", b"private").json()["Key"]
+        assert read_from_outside() == b"private"
+        assert asyncio.run(is_open())
+
+        environment = {"PATH": f"{find_kubo().parent}:{os.environ['PATH']}", "IPFS_PATH": str(kubo.repository)}
+        subprocess.run(["sh", PROJECT / "deploy/close-kubo.sh"], env=environment, check=True)
+        assert read_from_outside() == b"private"
+        assert asyncio.run(is_open())
+
+        kubo.stop()
+        kubo.start(
+            *yaml.safe_load((PROJECT / "deploy/compose.kubo.yaml").read_text())["services"]["kubo"]["command"][2:]
+        )
+        assert not asyncio.run(is_open())
+        with pytest.raises(httpx.ConnectError):
+            read_from_outside()
 
 
 def _list_addresses(machine: Namespace, kubo: Kubo) -> list[str]:

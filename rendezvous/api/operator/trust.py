@@ -31,7 +31,7 @@ async def update_trust_alerts(server: ApiServer) -> None:
     except SwarmError:  # an outage raises its own alert
         return
     if is_exposed:
-        message = "the root's Kubo is open, so any IPFS peer may read the results of earlier private jobs"
+        message = "the root's Kubo is open, so other machines may read the results of earlier private jobs"
         server.alerts.begin(PRIVATE_RESULTS_EXPOSED, message, hint=STORE_HINT)
     else:
         server.alerts.end(PRIVATE_RESULTS_EXPOSED)

@@ -14,7 +14,8 @@ from swarm.model import Refusal, RefusalCode
 TRUST_HINT: Final = "the operator runs swarm-root invite --trusted, and starts a worker with that invite's link"
 STORE_HINT: Final = (
     "the operator closes Kubo by restarting it after: "
-    "ipfs config --json Bitswap.Libp2pEnabled false && ipfs config --json Provide.Enabled false"
+    "ipfs config --json Bitswap.Libp2pEnabled false && ipfs config --json Provide.Enabled false && "
+    "ipfs config Addresses.Gateway /ip4/127.0.0.1/tcp/8080"
 )
 PUBLIC_STORE: Final = Refusal(
     RefusalCode.PUBLIC_STORE,
@@ -30,6 +31,8 @@ class StoreAccess:
     """Whether peers outside the swarm can read the root's store. A Kubo node can change that with any restart."""
 
     is_public: bool = False
+    #: The start time of a Kubo daemon whose gateway was configured to listen beyond loopback.
+    exposed_daemon_start: str | None = None
 
 
 def check_private_job(store: StoreAccess, *, unserved_credential: str | None = None) -> Refusal | None:

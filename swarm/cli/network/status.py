@@ -29,7 +29,7 @@ from swarm.wire.components import Components
 
 MAX_FUNCTIONS: Final = 5
 MAX_SENDERS: Final = 5
-_PUBLIC_RESULTS: Final = "public: the root's Kubo shares them with any IPFS peer"
+_PUBLIC_RESULTS: Final = "public: the root's Kubo shares them with other machines"
 _SENDERS_COLUMN: Final = "accepts code from"
 #: ``ADDRESS:INSTANCE`` is too long for a line of a terminal.
 _WORKER_ID: Final = re.compile(r"\b(0x[0-9a-fA-F]{40}):[\w-]+")

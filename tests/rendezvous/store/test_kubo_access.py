@@ -66,3 +66,19 @@ async def test_node_is_closed_only_if_both_its_configuration_and_its_daemon_are(
         assert not await is_open(kubo)
         kubo.command("config", "--json", "Addresses.Swarm", '["/ip4/0.0.0.0/tcp/0"]')  # offline, it does not listen
         assert await is_open(kubo)
+
+
+@pytest.mark.parametrize(
+    ("gateway", "is_public"),
+    [
+        ("/ip4/0.0.0.0/tcp/8080", True),
+        (["/ip4/127.0.0.1/tcp/8080", "/ip6/::/tcp/8080"], True),
+        ("/ip4/127.0.0.1/tcp/8080", False),
+        (["/ip6/::1/tcp/8080", "/unix/run/gateway.sock", "/dns4/localhost/tcp/8080"], False),
+        (None, False),
+    ],
+)
+async def test_gateway_beyond_loopback_opens_a_node(tmp_path: Path, gateway: object, is_public: bool) -> None:
+    with running_kubo(tmp_path / "kubo") as kubo:
+        kubo.command("config", "--json", "Addresses.Gateway", json.dumps(gateway))  # it would listen after a restart
+        assert await is_open(kubo) is is_public
