@@ -79,6 +79,9 @@ check_namespaces() {
             "    sudo tee /etc/sysctl.d/99-userns-clone.conf && sudo sysctl --system"
     elif has_setting kernel/apparmor_restrict_unprivileged_userns 1 && ! grep -qs '^Seccomp:.2' /proc/self/status; then
         # A container shows its host's setting, but there its seccomp filter is the cause.
+        if grep -Eqs {{apparmor-profile-pattern}} /etc/apparmor.d/*; then
+            fail_sandbox {{apparmor-profile-remedy}}
+        fi
         fail_sandbox {{apparmor-remedy}}
     fi
     fail_sandbox "$cause" "if this is a container, run the line outside it, or start it with these" \

@@ -29,6 +29,8 @@ from swarm.system.process import apparmor
 _SHARED: Final = {
     "download": SH_DOWNLOAD,
     "apparmor-remedy": shlex.join(apparmor.REMEDY.splitlines()),
+    "apparmor-profile-pattern": shlex.quote(apparmor.PROFILE_PATTERN),
+    "apparmor-profile-remedy": shlex.join(apparmor.PROFILE_REMEDY.splitlines()),
     "curl-settings": POWERSHELL_CURL_SETTINGS,
     "app-control-advice": quote_for_powershell(" ".join(APP_CONTROL_ADVICE)),
 }

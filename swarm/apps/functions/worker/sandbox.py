@@ -75,6 +75,8 @@ shift 4
 exec "$@"
 """
 _CHECK_TIMEOUT_S: Final = 60.0
+#: Linux follows at most this many links in a path.
+_MAX_LINKS: Final = 40
 _INSTALL_HINT: Final = (
     "install it with 'sudo apt install bubblewrap', or on x86-64 without root with "
     "'micromamba create -p ~/bwrap -c conda-forge bubblewrap', and put ~/bwrap/bin first on PATH"
@@ -126,12 +128,12 @@ class Sandbox:
         if sys.platform != "linux":
             raise ConfigurationError("the sandbox for sent code works only on Linux", hint=_WAIVER_HINT)
         if find_bubblewrap() is None:
-            hint = f"{apparmor.REMEDY if apparmor.is_restrictive() else _INSTALL_HINT}\n{_WAIVER_HINT}"
+            hint = f"{apparmor.choose_remedy() if apparmor.is_restrictive() else _INSTALL_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
         done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.apps.functions.child")
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-            hint = f"{apparmor.REMEDY if apparmor.is_restrictive() else _NAMESPACE_HINT}\n{_WAIVER_HINT}"
+            hint = f"{apparmor.choose_remedy() if apparmor.is_restrictive() else _NAMESPACE_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError(f"the sandbox for sent code does not start: {cause}", hint=hint)
 
     def add_overlay(self) -> Sandbox:
@@ -175,9 +177,8 @@ class Sandbox:
         for name in OWN_DIRECTORIES.values():
             command += ["--dir", str(SCRATCH[0] / name)]
         claimed = [*(layers.claimed if layers else ()), *(str(target) for _, target in installed)]
-        for path in self._list_shared_paths(python):
-            if not (path in self.grants and find_root(path, claimed)):
-                command += self._mount_shared(path, claimed)
+        for path in self._list_mount_points(python, claimed):
+            command += self._mount_shared(path, claimed)
         for source in runtime:
             command += ["--ro-bind", str(source), str(RUNTIME / source.name)]
         for source, target in mounts:
@@ -241,6 +242,16 @@ class Sandbox:
                 elif not any(find_root(one, [str(child)]) for one in claimed):  # a mount would expose its target
                     yield from ("--symlink", os.readlink(child), str(child))
 
+    def _list_mount_points(self, python: Python, claimed: Sequence[str]) -> Iterator[str]:
+        """Yield the paths to mount. The claimed paths hide any grants within them."""
+        shared = [
+            path for path in self._list_shared_paths(python) if not (path in self.grants and find_root(path, claimed))
+        ]
+        for path in shared:
+            target = _follow_shared_links(path, shared)
+            if target == path or not find_root(target, claimed):
+                yield target
+
     def _list_shared_paths(self, python: Python) -> Iterator[str]:
         """Yield the paths that are the same inside and outside."""
         yield from _SYSTEM_PATHS
@@ -251,6 +262,20 @@ class Sandbox:
             yield from _CA_BUNDLES
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
+
+
+def _follow_shared_links(path: str, shared: Sequence[str]) -> str:
+    """Follow the links in a path that are links in the sandbox too, because they lie in a shared directory.
+
+    bubblewrap 0.12 does not mount on a link. To grant /usr/local/cuda, which links to /opt/cuda, mount /opt/cuda.
+    """
+    for _ in range(_MAX_LINKS):
+        parts = (*reversed(Path(path).parents), Path(path))
+        link = next((part for part in parts if find_root(str(part.parent), shared) and os.path.islink(part)), None)
+        if link is None:
+            break
+        path = os.path.normpath(link.parent / link.readlink() / Path(path).relative_to(link))
+    return path
 
 
 def list_python_variables(python: Python) -> dict[str, str]:

@@ -362,6 +362,8 @@ def imitate_setting(name: str, value: int) -> str:
 
 NO_NAMESPACES = "echo 0 >/proc/sys/user/max_user_namespaces"
 APPARMOR = imitate_setting("apparmor_restrict_unprivileged_userns", 1)
+NO_PROFILES = "mount -t tmpfs none /etc && mkdir -p /etc/apparmor.d/abi"
+PROFILE = f"{NO_PROFILES} && echo 'profile bwrap /usr/bin/bwrap {{' >/etc/apparmor.d/bwrap-userns-restrict"
 #: A seccomp filter that makes unshare(2) fail with EPERM, as Docker's does.
 SECCOMP = """import ctypes, os, platform, struct, sys
 number = {"x86_64": 272, "aarch64": 97}[platform.machine()]
@@ -378,11 +380,12 @@ os.execvp(sys.argv[1], sys.argv[1:])
     [
         (NO_NAMESPACES, "echo user.max_user_namespaces=15000 |"),
         (imitate_setting("unprivileged_userns_clone", 0), "echo kernel.unprivileged_userns_clone=1 |"),
-        (APPARMOR, textwrap.indent(apparmor.REMEDY, " " * 7)),
+        (f"{APPARMOR} && {NO_PROFILES}", textwrap.indent(apparmor.REMEDY, " " * 7)),
+        (f"{APPARMOR} && {PROFILE}", textwrap.indent(apparmor.PROFILE_REMEDY, " " * 7)),
         (f'{APPARMOR} && set -- {shlex.join([sys.executable, "-c", SECCOMP])} "$@"', "seccomp=unconfined"),
         ("mount -t tmpfs none /proc/sys/kernel", "systempaths=unconfined"),
     ],
-    ids=["limit", "debian", "apparmor", "seccomp", "masked-proc"],
+    ids=["limit", "debian", "apparmor", "apparmor-profile", "seccomp", "masked-proc"],
 )
 def test_forbidden_namespaces_are_reported_before_any_download(root, machine, restriction, remedy):
     machine.link_program("bwrap")

@@ -2,6 +2,8 @@
 
 import subprocess
 
+import pytest
+
 from swarm.system.process import apparmor
 
 
@@ -18,3 +20,19 @@ def test_printed_commands_write_an_unconfined_profile():
     stub = 'sudo() { if [ "$1" = tee ]; then cat; fi; }'
     profile = subprocess.check_output(["sh", "-ec", f"{stub}\n{commands}"], text=True)
     assert " ".join(profile.split()) == "abi <abi/4.0>, profile bwrap /usr/bin/bwrap flags=(unconfined) { userns, }"
+
+
+@pytest.mark.parametrize(
+    ("text", "has_profile"),
+    [
+        ("abi <abi/4.0>,\nprofile bwrap /usr/bin/bwrap flags=(attach_disconnected) {\n  allow userns,\n}", True),
+        ("abi <abi/4.0>, profile bwrap /usr/bin/bwrap\n  flags=(unconfined) { userns, }", True),
+        ("/usr/bin/bwrap flags=(unconfined) {\n}", True),
+        ("# profile bwrap /usr/bin/bwrap {", False),
+        ("profile viewer /usr/bin/viewer {\n  /usr/bin/bwrap ix,\n}", False),
+    ],
+)
+def test_commands_are_printed_only_if_bubblewrap_has_no_profile(tmp_path, text, has_profile):
+    (tmp_path / "abstractions").mkdir()
+    (tmp_path / "any-name").write_text(text)
+    assert ("apparmor_parser" in apparmor.choose_remedy(tmp_path)) != has_profile

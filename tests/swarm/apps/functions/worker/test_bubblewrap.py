@@ -5,7 +5,8 @@ import sys
 
 import pytest
 
-from swarm.apps.functions.worker.sandbox import choose_bubblewrap
+from swarm.apps.functions.worker.pythons import BASE_PYTHON
+from swarm.apps.functions.worker.sandbox import Sandbox, choose_bubblewrap
 from swarm.system.process import apparmor
 
 
@@ -51,4 +52,22 @@ def test_failed_sandbox_names_apparmor_only_if_it_restricts_namespaces(is_restri
     hint = subprocess.check_output(["unshare", "-Urm", "sh", "-c", script, sys.executable, CHECK_SANDBOX], text=True)
 
     assert "--sandbox off" in hint
-    assert hint.startswith(apparmor.REMEDY) == is_restrictive
+    assert hint.startswith(apparmor.choose_remedy()) == is_restrictive
+
+
+@pytest.mark.sandbox
+@pytest.mark.parametrize("grant", ["usr/relative", "usr/absolute", "usr/chain", "usr/outside", "usr/outside/lib"])
+def test_granted_link_within_another_shared_directory_works(tmp_path, grant):
+    for directory in ("usr/cuda-13", "opt/cuda-13"):
+        (tmp_path / directory / "lib").mkdir(parents=True)
+        for name in ("version", "lib/version"):
+            (tmp_path / directory / name).write_text("13")
+    (tmp_path / "opt/secret").touch()
+    (tmp_path / "opt/cuda").symlink_to("cuda-13")
+    links = {"relative": "cuda-13", "absolute": tmp_path / "usr/cuda-13", "chain": "outside", "outside": "../opt/cuda"}
+    for name, target in links.items():
+        (tmp_path / "usr" / name).symlink_to(target)
+
+    sandbox = Sandbox(grants=(str(tmp_path / "usr"), str(tmp_path / grant)))
+    script = ["/bin/sh", "-c", 'cat "$0/version" && test ! -e "$1"', tmp_path / grant, tmp_path / "opt/secret"]
+    assert subprocess.check_output([*sandbox.build_command(BASE_PYTHON, ()), *script]) == b"13"
