@@ -369,7 +369,8 @@ class RootSettings:
         "file with the keystore's passphrase; if omitted, you are prompted", default=None, parse=directory
     )
     finality: Finality = setting(
-        "number of later blocks after which a transaction is final, or `finalized` to use the chain's own finality",
+        "number of later blocks, and of seconds, after which a transaction is final, or `finalized` to use the chain's "
+        "own finality",
         default=12,
         parse=_finality,
         metavar="N|finalized",

@@ -35,7 +35,7 @@ from swarm.wire import TaskView
 
 #: Two confirmations, no batching delay, and no grace period for foreign nonces.
 FAST_RULES = OutboxRules(
-    finality_blocks=2, watch_blocks=8, stuck_blocks=3, stuck_s=0.0, linger_s=0.0, foreign_nonce_grace_s=0.0
+    finality_blocks=2, watch_blocks=8, watch_s=0.0, stuck_blocks=3, stuck_s=0.0, linger_s=0.0, foreign_nonce_grace_s=0.0
 )
 REWARD = 10**15
 

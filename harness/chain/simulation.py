@@ -121,6 +121,7 @@ class Simulation:
         self.rules = OutboxRules(
             finality_blocks=rng.randint(1, 4),
             watch_blocks=rng.randint(4, 12),
+            watch_s=0.0,
             stuck_blocks=rng.randint(1, 4),
             max_fee_wei=rng.choice((20, 100)) * 10**9,
             max_in_flight=rng.randint(1, 6),

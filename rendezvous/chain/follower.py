@@ -70,7 +70,8 @@ class TransactionFollower:
     async def _follow_mined(self, current: Round, transaction: Transaction, receipt: Receipt) -> bool:
         depth, nonce = current.view.final - receipt.number, transaction.nonce
         if transaction.state is TxState.FINAL:
-            return depth >= self._rules.watch_blocks and await self._journal.write(
+            watch_blocks = self._chain.finality.count_blocks(self._rules.watch_blocks, min_s=self._rules.watch_s)
+            return depth >= watch_blocks and await self._journal.write(
                 ops.Buried(nonce=nonce, number=receipt.number, block_hash=receipt.block_hash)
             )
         if depth >= 0 and receipt.ok:

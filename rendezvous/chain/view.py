@@ -30,9 +30,10 @@ class OutboxRules:
     """Operator settings for the outbox.
 
     Args:
-        finality_blocks: Confirmations required for finality. Also the fallback if the node has no finalized block.
+        finality_blocks: Confirmations required for finality, each of at least a second. Also the fallback if the node
+            has no finalized block.
         finalized_tag: Use the node's ``finalized`` block to determine finality.
-        watch_blocks: Further final blocks during which a final transaction is watched for reorgs.
+        watch_blocks: Further final blocks during which a transaction is watched for reorgs. See also ``watch_s``.
         stuck_blocks: Blocks to wait before bumping a pending transaction's fees. See also ``stuck_s``.
         max_fee_wei: The maximum fee per gas.
         max_in_flight: The maximum number of transactions that are not yet final.
@@ -40,6 +41,7 @@ class OutboxRules:
         foreign_nonce_grace_s: The time a nonce must appear foreign before that is trusted. Load-balanced nodes may lag.
         alert_after_s: The time payments may be blocked before an alert is raised.
         stuck_s: The time to wait before bumping a pending transaction's fees, however fast blocks arrive.
+        watch_s: The time for which a final transaction is watched, however fast blocks arrive.
         max_transaction_gas_wei: The most that one transaction's gas may cost. See ``gas_limits`` for the default.
         max_daily_gas_wei: The most that gas may cost in a day. See ``gas_limits`` for the default.
     """
@@ -54,6 +56,7 @@ class OutboxRules:
     foreign_nonce_grace_s: float = 30.0
     alert_after_s: float = 120.0
     stuck_s: float = 30.0
+    watch_s: float = 300.0
     max_transaction_gas_wei: Wei | None = None
     max_daily_gas_wei: Wei | None = None
 
@@ -214,6 +217,7 @@ async def _fetch_account(chain: PayerOnChain, sender: Sender, lookups: list[Call
     if isinstance(tip, RpcError) and not is_unknown_method(tip):
         raise tip
     head = int(latest["number"], 16)
+    await chain.finality.measure_pace(chain.rpc, head)
     view = ChainView(
         head=head,
         final=chain.finality.number(head, finalized),

@@ -128,7 +128,7 @@ class PaidSwarm:
     def __init__(self, directory: Path) -> None:
         self.chain = FakeChain(random.Random(1))
         self.chain.give(ROOT, 10**21)
-        rules = OutboxRules(finality_blocks=1, watch_blocks=2, linger_s=0.0)
+        rules = OutboxRules(finality_blocks=1, watch_blocks=2, watch_s=0.0, linger_s=0.0)
         self.world = PayWorld(
             directory / "l.sqlite", self.chain, signer_of("root"), CONTRACT, chain_id=CHAIN_ID, rules=rules
         )

@@ -110,7 +110,13 @@ async def test_abandoned_nonce_freed_by_reorg_is_filled_with_no_op(
 # ── finality ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 FINALIZED = OutboxRules(
-    finality_blocks=3, finalized_tag=True, watch_blocks=8, stuck_blocks=3, linger_s=0.0, foreign_nonce_grace_s=0.0
+    finality_blocks=3,
+    finalized_tag=True,
+    watch_blocks=8,
+    watch_s=0.0,
+    stuck_blocks=3,
+    linger_s=0.0,
+    foreign_nonce_grace_s=0.0,
 )
 
 

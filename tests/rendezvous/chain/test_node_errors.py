@@ -23,7 +23,9 @@ from tests.rendezvous.chain.edges import transaction_states
 
 INDEXING = RpcError(-32000, "transaction indexing is in progress")
 RATE_LIMITED = RpcError(429, "Your app has exceeded its compute units per second capacity.")
-RULES = OutboxRules(finality_blocks=1, watch_blocks=2, stuck_blocks=3, linger_s=0.0, foreign_nonce_grace_s=0.0)
+RULES = OutboxRules(
+    finality_blocks=1, watch_blocks=2, watch_s=0.0, stuck_blocks=3, linger_s=0.0, foreign_nonce_grace_s=0.0
+)
 
 Tamper = Callable[[str, Sequence[Any], Any], Any]
 

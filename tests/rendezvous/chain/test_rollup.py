@@ -28,7 +28,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = address_of("root")
 ALICE = WorkerRef(address_of("alice"), "instance-of-alice")
-RULES = OutboxRules(finality_blocks=1, watch_blocks=2, linger_s=0.0)
+RULES = OutboxRules(finality_blocks=1, watch_blocks=2, watch_s=0.0, linger_s=0.0)
 MAX_LOG_BLOCKS = 10
 BLOCKS_PER_MINUTE = 240
 
