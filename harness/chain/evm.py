@@ -59,6 +59,7 @@ class Transaction:
     gas: int
     max_fee: int
     tip: int
+    data: bytes = attrs.field(repr=False)
     raw: bytes = attrs.field(repr=False)
 
     @classmethod
@@ -74,6 +75,7 @@ class Transaction:
             gas=decoded.gas,
             max_fee=decoded.max_fee_per_gas,
             tip=decoded.max_priority_fee_per_gas,
+            data=decoded.data,
             raw=raw,
         )
 
@@ -136,6 +138,12 @@ class State:
         self._inner.lock_changes()
         computation = self._inner.apply_transaction(PragueTransactionBuilder.decode(tx.raw))
         return _result_of(computation, tx.gas - computation.get_gas_remaining())
+
+    def run_out_of_gas(self, tx: Transaction) -> ExecutionResult:
+        """Apply a transaction that fails after using all of its gas."""
+        self._inner.increment_nonce(to_canonical_address(tx.sender))
+        self.give(tx.sender, -tx.gas * min(tx.max_fee, self._block.base_fee + tx.tip))
+        return ExecutionResult(ok=False, output=b"", gas_used=tx.gas, logs=())
 
     def call(self, *, sender: str, to: str, data: bytes, value: int = 0) -> ExecutionResult:
         """Run a state-changing call without charging fees.

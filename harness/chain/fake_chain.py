@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import functools
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import attrs
@@ -118,6 +118,10 @@ class FakeChain:
         self.fee_cap = 10**24
         #: Gas that every transaction needs for its data, as on Arbitrum.
         self.data_gas = 0
+        #: Further gas for each event of a call, which stands for dearer storage. Estimates include it, without a cap.
+        self.event_gas = 0
+        #: Whether a transaction runs out of gas regardless of its limit, although its dry run succeeds.
+        self.fails: Callable[[Transaction], bool] = lambda _: False
         #: False for a sequencer that rejects a transaction instead of holding it until the base fee falls.
         self.has_pool = True
         #: If set, every transaction is rejected with this message.
@@ -178,7 +182,7 @@ class FakeChain:
                     del self.pool[hash_]
                 elif hash_ not in skip and state.can_include(tx):
                     ether = state.ether(tx.sender)
-                    result = state.run(tx)
+                    result = state.run_out_of_gas(tx) if self._lacks_gas(tx) else state.run(tx)
                     fee = ether - state.ether(tx.sender) - (tx.value if result.ok else 0)
                     self._include(block, tx, result, fee=fee)
                     del self.pool[hash_]
@@ -191,6 +195,12 @@ class FakeChain:
         if self.finality_blocks is not None:
             self.finalized = max(self.finalized, block.number - self.finality_blocks)
         return block
+
+    def _lacks_gas(self, tx: Transaction) -> bool:
+        if not self.event_gas:
+            return self.fails(tx)
+        request = {"from": tx.sender, "to": CONTRACT, "data": "0x" + tx.data.hex(), "value": hex(tx.value)}
+        return tx.gas < self._estimate_gas(request, "latest")
 
     def _fits(self, tx: Transaction, state: State) -> bool:
         """Return False for a transaction that geth would evict from its mempool."""
@@ -383,10 +393,14 @@ class FakeChain:
         return "0x" + self._simulate(request, at).output.hex()
 
     def _on_eth_estimateGas(self, request: Mapping[str, Any], at: str = "latest") -> str:
-        gas = self._simulate(request, at).gas_used + self.data_gas
+        gas = self._estimate_gas(request, at)
         if gas > self.block_gas:
             raise RpcError(-32000, f"gas required exceeds allowance ({self.block_gas})")
         return hex(gas)
+
+    def _estimate_gas(self, request: Mapping[str, Any], at: str) -> int:
+        result = self._simulate(request, at)
+        return result.gas_used + self.data_gas + self.event_gas * len(result.logs)
 
     def _simulate(self, request: Mapping[str, Any], at: str) -> ExecutionResult:
         state, value = self._state_after(self._block(at), seconds=BLOCK_S), int(request.get("value", "0x0"), 16)
@@ -403,7 +417,7 @@ class FakeChain:
         tx, state = Transaction.read(bytes.fromhex(raw[2:])), self._cached_state(self.head)
         if tx.hash in self.pool:
             raise RpcError(-32000, f"Known transaction: {tx.hash}")
-        if tx.gas > MAX_GAS:
+        if tx.gas > MAX_GAS and not self.event_gas:
             raise RpcError(-32000, "Transaction gas limit exceeds transaction gas cap")
         if tx.nonce < state.nonce(tx.sender):
             raise RpcError(-32000, "Transaction nonce too low")

@@ -66,7 +66,7 @@ def batches(queued: Sequence[Intent], *, by: float, tasks_by: float = math.inf) 
     groups: dict[tuple[str, Wei, int], list[Intent]] = {}
     for intent in queued:
         reward_wei = intent.amount_wei if intent.kind is IntentKind.CREATE else 0
-        limit = max(1, MAX_BATCH_ITEMS[intent.kind.slot] >> intent.delays)
+        limit = _find_batch_limit(intent)
         batch = groups.setdefault((intent.kind.slot, reward_wei, limit), [])
         if len(batch) < limit:
             batch.append(intent)
@@ -76,6 +76,21 @@ def batches(queued: Sequence[Intent], *, by: float, tasks_by: float = math.inf) 
         if len(batch) >= limit or min(intent.created_at for intent in batch) <= due_by:
             ready.append(tuple(batch))
     return ready
+
+
+def _find_batch_limit(intent: Intent, *, halvings: int = 0) -> int:
+    return max(1, MAX_BATCH_ITEMS[intent.kind.slot] >> (intent.delays + halvings))
+
+
+def count_halvings(intent: Intent, *, batch_items: int) -> int:
+    """Return how often to halve an intent's batch limit, so that its next batch is at most half as large as this one.
+
+    A batch of 125 fundings is far below the limit of 500, so it takes three halvings to reach 62.
+    """
+    halvings = 1
+    while _find_batch_limit(intent, halvings=halvings) > math.ceil(batch_items / 2):
+        halvings += 1
+    return halvings
 
 
 def channels_of(intents: Iterable[Intent]) -> list[Address]:

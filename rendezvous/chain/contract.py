@@ -24,17 +24,27 @@ T = TypeVar("T")
 
 #: Maximum block range per ``eth_getLogs`` call.
 MAX_LOG_BLOCKS: Final = 5_000
-#: The per-transaction gas cap (EIP-7825).
+#: The per-transaction gas cap (EIP-7825). Since Amsterdam, gas for new storage may exceed it (EIP-8037).
 MAX_GAS: Final = 16_777_216
 #: The gas limit is the estimate times this margin, plus the reserve.
 GAS_MARGIN_PERCENT: Final = 120
-GAS_RESERVE: Final = 80_000
+#: Enough for one new storage slot since Amsterdam. A refund needs one if a pending funding empties the escrow balance.
+GAS_RESERVE: Final = 100_000
 NO_TASK: Final = ChainTask(reward_wei=0, deadline=0, state=TaskState.NONE)
 
 
 def add_gas_margin(estimate: int) -> int:
-    """Return the gas limit for a call with this estimate."""
-    return min(MAX_GAS, estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE)
+    """Return the gas that a call with this estimate may need by the time it is mined."""
+    return estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE
+
+
+def choose_gas_limit(estimate: int, *, block_gas: int) -> int:
+    """Return the estimate plus as much of the margin as the chain allows.
+
+    A node estimates more than ``MAX_GAS`` only if its chain accepts such a transaction.
+    """
+    max_gas = block_gas if estimate > MAX_GAS else min(block_gas, MAX_GAS)
+    return max(estimate, min(add_gas_margin(estimate), max_gas))
 
 
 class PayerOnChain:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 import attrs
 
 from rendezvous.chain import escrow
-from rendezvous.chain.contract import GAS_MARGIN_PERCENT, GAS_RESERVE
+from rendezvous.chain.contract import choose_gas_limit
 from rendezvous.chain.fees import first_fees
 from rendezvous.chain.hardhat import add_reset_hint
 from rendezvous.chain.keys import LocalSigner
@@ -171,7 +171,8 @@ def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_w
         raise ConfigurationError("--exit-delay must be between 1 minute and 30 days")
     with _translate_errors(chain):
         account = _add_checksum(payer)
-        base_fee_wei, tip_wei = int(chain.eth.get_block("latest")["baseFeePerGas"]), int(chain.eth.max_priority_fee)
+        block = chain.eth.get_block("latest")
+        base_fee_wei, tip_wei = int(block["baseFeePerGas"]), int(chain.eth.max_priority_fee)
         fees = first_fees(base_fee_wei=base_fee_wei, tip_wei=tip_wei, cap_wei=max_fee_wei)
         if fees is None:
             raise ConfigurationError(
@@ -186,7 +187,7 @@ def plan_deployment(chain: Web3, payer: Address, *, exit_delay_s: int, max_fee_w
             payer=payer,
             exit_delay_s=exit_delay_s,
             nonce=chain.eth.get_transaction_count(account, "latest"),
-            gas=estimate * GAS_MARGIN_PERCENT // 100 + GAS_RESERVE,
+            gas=choose_gas_limit(estimate, block_gas=block["gasLimit"]),
             max_fee_wei=fees.max_fee_wei,
             tip_wei=fees.tip_wei,
         )

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from rendezvous.chain import escrow
-from rendezvous.chain.compose import Balances, chain_task, channels_of, compose, is_met
+from rendezvous.chain.compose import Balances, chain_task, channels_of, compose, count_halvings, is_met
 from rendezvous.chain.contract import PayerOnChain
 from rendezvous.chain.escrow import ChainTask, ContractError, TaskState
 from rendezvous.chain.view import ChainView
@@ -21,6 +21,8 @@ from swarm.model import Address
 #: Initial retry delay for an invalid intent, and its multiplier per attempt.
 RETRY_S: Final = 15.0
 RETRY_FACTOR: Final = 4
+#: The delay after an unexplained revert doubles up to this many times, to 16 minutes. Each retry costs gas.
+MAX_REVERT_DOUBLINGS: Final = 6
 #: Error messages that nodes use for insufficient funds.
 _INSUFFICIENT_FUNDS: Final = ("insufficient funds", "doesn't have enough funds")
 
@@ -63,6 +65,29 @@ async def diagnose(chain: PayerOnChain, intents: Sequence[Intent], view: ChainVi
         outcomes += [_blame(intent, error) for intent in invalid]
         remaining = [intent for intent in remaining if intent not in invalid]
     return outcomes
+
+
+async def diagnose_revert(
+    chain: PayerOnChain, intents: Sequence[Intent], view: ChainView, *, earlier_reverts: int
+) -> list[ItemOutcome]:
+    """Return an outcome for each intent in a batch that was mined and reverted.
+
+    If the dry run finds nothing wrong, as after running out of gas, the same batch would probably revert again. It is
+    therefore delayed and split.
+    """
+    outcomes = await diagnose(chain, intents, view)
+    if any(outcome.verdict is not NextStep.AGAIN or outcome.note for outcome in outcomes):
+        return outcomes
+    return [
+        ItemOutcome(
+            n=intent.n,
+            verdict=NextStep.DELAYED,
+            note="its transaction reverted, although a dry run succeeds",
+            retry_after_s=RETRY_S * 2 ** min(earlier_reverts, MAX_REVERT_DOUBLINGS),
+            halvings=count_halvings(intent, batch_items=len(intents)),
+        )
+        for intent in intents
+    ]
 
 
 async def _dry_run(
@@ -123,5 +148,6 @@ def _blame(intent: Intent, error: ContractError | str) -> ItemOutcome:
 
 
 def _postpone(intent: Intent, error: ContractError | str) -> ItemOutcome:
-    verdict = NextStep.AGAIN if _is_funds_error(error) else NextStep.DELAYED
-    return ItemOutcome(n=intent.n, verdict=verdict, note=str(error), retry_after_s=RETRY_S)
+    if _is_funds_error(error):
+        return ItemOutcome(n=intent.n, verdict=NextStep.AGAIN, note=str(error), retry_after_s=RETRY_S)
+    return ItemOutcome(n=intent.n, verdict=NextStep.DELAYED, note=str(error), retry_after_s=RETRY_S, halvings=1)

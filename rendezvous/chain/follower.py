@@ -10,7 +10,7 @@ from typing import Final
 import attrs
 
 from rendezvous.chain.contract import PayerOnChain
-from rendezvous.chain.failed_batches import diagnose, took_effect
+from rendezvous.chain.failed_batches import diagnose, diagnose_revert, took_effect
 from rendezvous.chain.replacement import price_first
 from rendezvous.chain.round import Round
 from rendezvous.chain.sender_journal import SenderJournal
@@ -90,7 +90,9 @@ class TransactionFollower:
     async def _record_revert(self, current: Round, transaction: Transaction) -> bool:
         """Record a final revert and the outcome of each intent."""
         (mined,) = (attempt for attempt in transaction.attempts if attempt.hash == transaction.mined_tx)
-        outcomes = await diagnose(self._chain, transaction.intents_of(mined), current.view)
+        outcomes = await diagnose_revert(
+            self._chain, transaction.intents_of(mined), current.view, earlier_reverts=current.backlog.reverts
+        )
         return await self._journal.write(ops.Finalized(nonce=transaction.nonce, ok=False, outcomes=tuple(outcomes)))
 
     def _age_s(self, transaction: Transaction) -> float:

@@ -117,6 +117,13 @@ class Outbox:
                 f"the node failed to report the status of {len(view.unanswered)} transactions: {error}",
                 "nothing is resent or abandoned while the query is retried; if this persists, use another --rpc",
             )
+        if backlog.reverts > 1:
+            current.add_condition(
+                ChainAlertCode.BATCH_REVERTS,
+                f"{backlog.reverts} transactions have reverted and spent gas, and no dry run shows the cause",
+                "smaller batches are sent at growing intervals; if this persists, use another --rpc for gas estimates",
+                urgent=True,
+            )
         if backlog.parked:
             current.add_condition(
                 ChainAlertCode.PARKED,

@@ -9,7 +9,7 @@ from typing import Final
 import attrs
 
 from rendezvous.chain.compose import Balances, Composed, compose, is_met, sum_moved_wei
-from rendezvous.chain.contract import PayerOnChain, add_gas_margin
+from rendezvous.chain.contract import MAX_GAS, PayerOnChain, add_gas_margin, choose_gas_limit
 from rendezvous.chain.failed_batches import is_empty_wallet
 from rendezvous.chain.fees import HEADROOM, Fees
 from rendezvous.chain.gas_limits import DEFAULT_TRANSACTION_WEI, Ceiling, GasBudget
@@ -83,7 +83,7 @@ class Planner:
             if estimate is None:
                 call = self._compose(halve(call.intents), self.balances)
                 continue
-            gas = min(add_gas_margin(estimate), self.view.block_gas)
+            gas = choose_gas_limit(estimate, block_gas=self.view.block_gas)
             allowed = self.budget.select(call.intents, cost_wei=gas * self.offer.least_fee_wei)
             if len(allowed) < len(call.intents):
                 call = self._compose(allowed, self.balances)
@@ -108,7 +108,7 @@ class Planner:
         )
 
     async def _estimate(self, call: Composed) -> int | FailedCall | None:
-        """Return a call's gas, or None if it has several items and is too large for a block or a limit."""
+        """Return a call's gas, or None if it has several items and is too large for the chain or a limit."""
         can_split = len(call.intents) > 1
         try:
             estimate = await self.chain.estimate_gas(call.data, value_wei=call.value_wei)
@@ -120,7 +120,8 @@ class Planner:
                 return None
             return FailedCall(intents=call.intents, message=exc.message)
         gas = add_gas_margin(estimate)
-        if can_split and (gas > self.view.block_gas or self.budget.is_too_large(gas * self.offer.least_fee_wei)):
+        max_gas = min(MAX_GAS, self.view.block_gas)
+        if can_split and (gas > max_gas or self.budget.is_too_large(gas * self.offer.least_fee_wei)):
             return None
         return estimate
 

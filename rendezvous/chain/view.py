@@ -80,6 +80,7 @@ class ChainAlertCode(StrEnum):
     PARKED = "parked"
     FUNDING_WAITS = "funding_waits"
     BATCH_FAILS = "batch_fails"
+    BATCH_REVERTS = "batch_reverts"
     AUDIT_DIFFERS = "audit_differs"
     AUDIT_OVERDUE = "audit_overdue"
     GAS_LIMIT = "gas_limit"

@@ -474,7 +474,7 @@ class _EntryWriter:
             n=outcome.n,
             state=state.value,
             tries=int(outcome.verdict is NextStep.NAMED),
-            delays=int(outcome.verdict is NextStep.DELAYED),
+            delays=outcome.halvings,
             not_before=self._tx.now + outcome.retry_after_s if outcome.retry_after_s and not finished else None,
             note=outcome.note,
             done_at=self._tx.now if finished else None,

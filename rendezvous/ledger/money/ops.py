@@ -113,7 +113,7 @@ class Intent(Value, frozen=True, kw_only=True):
     nonce: int | None = None
     #: The number of batch failures attributed to this intent.
     tries: int = 0
-    #: The number of unattributed batch failures. Each halves the size of the intent's next batch.
+    #: The number of times that unattributed batch failures have halved the size limit of its batch.
     delays: int = 0
     #: The earliest ledger time at which to sign.
     not_before: float | None = None
@@ -282,6 +282,8 @@ class Backlog(Value, frozen=True, kw_only=True):
     transactions: tuple[Transaction, ...]
     queued: tuple[Intent, ...]
     parked: int = 0
+    #: The transactions that have reverted since the oldest open intent with ``delays`` was created.
+    reverts: int = 0
     #: The fees of the transactions that became final in the last day.
     gas_use: GasUse = GasUse()
     allowances: dict[str, AllowanceView] = msgspec.field(default_factory=dict)
@@ -407,6 +409,8 @@ class ItemOutcome(Value, frozen=True, kw_only=True):
     verdict: NextStep
     note: str | None = None
     retry_after_s: float = 0.0
+    #: The amount to add to the ``delays`` of an intent that is ``DELAYED``.
+    halvings: int = 0
 
 
 class Finalized(Value, frozen=True, kw_only=True):

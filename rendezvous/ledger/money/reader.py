@@ -60,6 +60,12 @@ _SIGNABLE: Final = f"""
 """  # noqa: S608 -- only constants are interpolated
 _QUEUED: Final = f"{_SIGNABLE} ORDER BY n LIMIT :limit"
 _URGENT: Final = f"{_SIGNABLE} AND NOT (kind = 'create' AND {CAN_WAIT}) ORDER BY n LIMIT :limit"
+_OLDEST_DELAYED: Final = """
+    SELECT created_at FROM intents WHERE state = 'queued' AND sender = :sender AND delays > 0 ORDER BY n LIMIT 1
+"""
+_REVERTS: Final = """
+    SELECT count(*) AS reverts FROM transactions WHERE sender = :sender AND state = 'reverted' AND final_at >= :since
+"""
 _ALLOWANCES: Final = "SELECT owner, granted_wei, spent_wei, gas_wei FROM allowances"
 _CHANNELS: Final = """
     SELECT payer, payee, accepted, owed_wei, tasks_root, target_wei, fundings, locked_wei, settled_wei, exit_at,
@@ -159,14 +165,24 @@ class MoneyReader(ReaderExtension):
         parked = self._database.row(
             "SELECT count(*) AS intents FROM intents WHERE state = 'parked' AND sender = :sender", sender=sender
         )
+        transactions = self._watched_transactions(sender)
         return Backlog(
             sender=sender_row,
-            transactions=self._watched_transactions(sender),
+            transactions=transactions,
             queued=tuple(map(_intent, queued)),
             parked=parked.intents,
+            reverts=self._count_reverts(sender, transactions),
             gas_use=read_gas_use(self._database, sender, now=now),
             allowances={row.owner: allowance_of(*row) for row in self._database.rows(_ALLOWANCES)},
         )
+
+    def _count_reverts(self, sender: Address, transactions: Sequence[Transaction]) -> int:
+        """Return ``Backlog.reverts``. Reverted transactions have no index, so they are read only after a failure."""
+        created = [row.created_at for row in self._database.rows(_OLDEST_DELAYED, sender=sender)]
+        created += [intent.created_at for tx in transactions for intent in tx.intents if intent.delays]
+        if not created:
+            return 0
+        return int(self._database.row(_REVERTS, sender=sender, since=min(created)).reverts)
 
     def _watched_transactions(self, sender: Address) -> tuple[Transaction, ...]:
         """Return the tracked transactions in nonce order, with their attempts and intents.

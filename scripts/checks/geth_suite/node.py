@@ -37,12 +37,12 @@ class Genesis:
     Args:
         wallet_wei: The payer's balance.
         gas_limit: The block gas limit.
-        has_future_forks: Keep the forks that ``geth --dev`` enables ahead of mainnet, which make storage dearer.
+        has_amsterdam: Use Amsterdam's rules, which make storage dearer and let its gas exceed the transaction cap.
     """
 
     wallet_wei: int = 100 * ETHER
     gas_limit: int = 32_000_000
-    has_future_forks: bool = False
+    has_amsterdam: bool = False
 
 
 @functools.cache
@@ -57,7 +57,7 @@ class Geth:
         self.payer: LocalAccount = Account.from_key(secrets.token_bytes(32))
         #: The sum of the payer's initial balance and its refills.
         self.funded_wei = genesis.wallet_wei
-        self._bank: LocalAccount = Account.from_key(secrets.token_bytes(32))
+        self.bank: LocalAccount = Account.from_key(secrets.token_bytes(32))
         file = scene.directory / "genesis.json"
         file.write_text(json.dumps(self._build_genesis(genesis)))
         geth = ["geth", "--datadir", str(scene.directory / "geth")]
@@ -73,12 +73,12 @@ class Geth:
     def _build_genesis(self, genesis: Genesis) -> dict[str, Any]:
         state: dict[str, Any] = json.loads(_dump_genesis())
         state["config"]["chainId"] = CHAIN_ID
-        if not genesis.has_future_forks:
-            state["config"].pop("bogotaTime", None)
+        state["config"]["bogotaTime"] = None  # ``geth --dev`` enables forks ahead of mainnet
+        state["config"]["amsterdamTime"] = 0 if genesis.has_amsterdam else None
         state["gasLimit"] = hex(genesis.gas_limit)
         state["baseFeePerGas"] = hex(BASE_FEE_WEI)
         state["alloc"][self.payer.address] = {"balance": hex(genesis.wallet_wei)}
-        state["alloc"][self._bank.address] = {"balance": hex(1_000 * ETHER)}
+        state["alloc"][self.bank.address] = {"balance": hex(1_000 * ETHER)}
         return state
 
     def post(self, body: Any) -> Any:
@@ -93,15 +93,18 @@ class Geth:
     def read_balance(self, address: str) -> int:
         return int(self.call("eth_getBalance", address, "latest"), 16)
 
+    def wait_until_mining(self) -> None:
+        until(self._is_mining, "geth's first block", guard=[self._process])
+
     def deploy(self) -> str:
         """Wait for the node, deploy the contract and return its address."""
-        until(self._is_mining, "geth's first block", guard=[self._process])
-        receipt = self._transact({"data": "0x" + deploy_data(exit_delay_s=_EXIT_DELAY_S).hex()})
+        self.wait_until_mining()
+        receipt = self.transact({"data": "0x" + deploy_data(exit_delay_s=_EXIT_DELAY_S).hex()})
         return to_checksum_address(receipt["contractAddress"])
 
     def refill(self, amount_wei: int) -> None:
         """Send ether to the payer."""
-        self._transact({"to": self.payer.address, "value": hex(amount_wei)})
+        self.transact({"to": self.payer.address, "value": hex(amount_wei)})
         self.funded_wei += amount_wei
 
     def list_receipts(self) -> Iterator[dict[str, Any]]:
@@ -117,8 +120,9 @@ class Geth:
         except httpx.TransportError:
             return False
 
-    def _transact(self, fields: dict[str, Any]) -> dict[str, Any]:
-        sender = self._bank.address
+    def transact(self, fields: dict[str, Any]) -> dict[str, Any]:
+        """Send a transaction from the bank, and return its receipt."""
+        sender = self.bank.address
         transaction = {
             **fields,
             "chainId": CHAIN_ID,
@@ -127,7 +131,7 @@ class Geth:
             "maxFeePerGas": GWEI,
             "maxPriorityFeePerGas": BASE_FEE_WEI,
         }
-        signed = self._bank.sign_transaction(transaction)
+        signed = self.bank.sign_transaction(transaction)
         request = {"jsonrpc": "2.0", "id": 1, "method": "eth_getTransactionReceipt"}
         request["params"] = [self.call("eth_sendRawTransaction", signed.raw_transaction.to_0x_hex())]
         # A new node returns an error while it indexes its transactions.

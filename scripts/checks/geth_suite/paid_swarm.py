@@ -97,17 +97,21 @@ class PaidSwarm:
     def start(self, *options: str, workers: int = 2) -> None:
         """Deploy the contract, and start the root and its workers."""
         self.contract = self.geth.deploy()
-        url = self.scene.closing.enter_context(open_site({"/": self.proxy.serve}, keep_alive=True)).url
+        signing = self.connect()
+        self._chain_options = ["--rpc", self.node_url, "--contract", self.contract, "--chain-key", str(self._wallet)]
+        self.root = self.scene.root(*signing, "--contract", self.contract, *LOCAL, *options)
+        for _ in range(workers):
+            self.add_worker()
+
+    def connect(self) -> list[str]:
+        """Start the proxy and save the payer's key. Return the options with which ``swarm-root`` uses them."""
+        self.node_url = self.scene.closing.enter_context(open_site({"/": self.proxy.serve}, keep_alive=True)).url
         passphrase = self.scene.directory / "passphrase"
         passphrase.write_text(_PASSPHRASE)
         self._wallet.write_text(json.dumps(Account.encrypt(self.geth.payer.key, _PASSPHRASE, iterations=2)))
         for file in (self._wallet, passphrase):
             file.chmod(0o600)
-        self.node_url = url
-        self._chain_options = ["--rpc", url, "--contract", self.contract, "--chain-key", str(self._wallet)]
-        self.root = self.scene.root(*self._chain_options, "--passphrase-file", str(passphrase), *LOCAL, *options)
-        for _ in range(workers):
-            self.add_worker()
+        return ["--rpc", self.node_url, "--chain-key", str(self._wallet), "--passphrase-file", str(passphrase)]
 
     def add_worker(self, *options: str, env: Mapping[str, str] | None = None) -> Worker:
         worker = self.scene.worker(self.root, *LOCAL, *options, name=f"worker-{len(self.workers) + 1}", env=env)

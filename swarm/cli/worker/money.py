@@ -34,8 +34,9 @@ if TYPE_CHECKING:
 
 #: Waiting is advised if a redemption is worth less than this multiple of its gas cost.
 MIN_VALUE_TO_GAS_RATIO: Final = 20
-#: A batch of this size fits a transaction's gas limit even if every payee burns all the gas that it is given.
-MAX_VOUCHERS_PER_TRANSACTION: Final = 150
+#: A batch of this size fits the transaction cap even if every payee is a new account, which needs about 230,000 gas
+#: since Amsterdam.
+MAX_VOUCHERS_PER_TRANSACTION: Final = 50
 #: The values of ``node_is`` in the JSON output.
 NODE_FROM_OPTION: Final = "your --rpc"
 NODE_FROM_SETTINGS: Final = "the node that the swarm's settings name"

@@ -18,6 +18,7 @@ from harness.ledger import new_task
 from harness.services.hardhat import ETHER, Chain, fresh_chain, running_hardhat
 from rendezvous.chain import escrow
 from rendezvous.chain.escrow import TaskState
+from rendezvous.chain.failed_batches import RETRY_S
 from rendezvous.chain.rpc import open_rpc
 from rendezvous.chain.sender_journal import SenderLost
 from rendezvous.chain.view import ChainAlertCode, OutboxRules
@@ -321,8 +322,9 @@ async def test_reverted_funding_is_retried_with_new_deadline(chain: Chain, world
     assert [world.view(task).on_chain for task in tasks] == [None] * 3
     await chain.mine(2)
     await world.rounds()
-    assert transaction_states(world) == ["reverted", "sent"]
-    await world.run_until_final(times=1)
+    assert transaction_states(world) == ["reverted"]
+    world.advance(RETRY_S)
+    await world.run_until_final()
     for _ in tasks:
         world.run_task()
     await world.run_until_final()

@@ -320,7 +320,7 @@ async def test_waiting_task_names_the_ether_that_lets_it_run(root: Root) -> None
     (task,) = root.submit(1)
     assert await root.work_until_stuck() == 0
     missing_wei = parse_wei(re.search(r"needs about (\S+) eth more", root.explain(task))[1] + "eth")
-    assert REWARD // 2 < missing_wei < REWARD
+    assert REWARD // 2 < missing_wei < 1.05 * REWARD
     root.set_wallet(REWARD // 2 + missing_wei)
     assert await root.work_until_stuck() == 1
     assert root.chain.ether(ALICE.address) == REWARD
@@ -418,7 +418,7 @@ async def test_funded_task_waits_while_the_wallet_cannot_settle_it(root: Root) -
     assert root.work() == 1
 
 
-@pytest.mark.parametrize(("gas", "paid"), [(200_000, 0), (230_000, 1)])
+@pytest.mark.parametrize(("gas", "paid"), [(220_000, 0), (250_000, 1)])
 async def test_task_runs_only_if_the_wallet_covers_the_gas_limit_of_its_payment(root: Root, gas, paid) -> None:
     root.submit(1)
     await root.run(3)
@@ -657,7 +657,7 @@ async def test_batches_are_split_to_fit_a_limit_that_the_operator_sets(root: Roo
 
 @pytest.mark.slow
 async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root) -> None:
-    limit_wei = 10**15
+    limit_wei = 1_050_000 * GWEI
     root.configure(max_daily_gas_wei=limit_wei)
     done = 0
     for _ in range(10):
@@ -666,7 +666,7 @@ async def test_daily_limit_applies_to_all_gas_and_survives_a_restart(root: Root)
         root.configure()
     await root.world.rounds()
     assert limit_wei // 2 < root.gas_wei <= limit_wei
-    assert "limit of 0.001eth per day" in root.world.conditions[0].message
+    assert "limit of 0.00105eth per day" in root.world.conditions[0].message
 
     root.world.advance(DAY_S)
     assert done + await root.work_until_stuck() == 20
