@@ -1,4 +1,4 @@
-"""The alert for rewards that are owed while the root runs without ``--rpc``."""
+"""The waiting tasks and owed rewards of a swarm that has paid before, but whose root runs without ``--rpc``."""
 
 from __future__ import annotations
 
@@ -7,11 +7,25 @@ import contextlib
 from typing import Final
 
 from rendezvous.api.resources import ApiServer
+from rendezvous.ledger.ledger import Ledger
 from swarm.errors import LedgerUnavailable
 
 PAYMENTS_OFF: Final = "payments_off"
 #: Tasks that were funded earlier can still earn rewards.
 CHECK_INTERVAL_S: Final = 30.0
+
+
+async def hold_unfunded_tasks(ledger: Ledger) -> None:
+    """Keep unfunded paid tasks from workers, until a root that pays releases them."""
+    if await ledger.read(lambda reader: reader.find_last_payer()) is None:
+        return
+    from rendezvous.ledger.money.ops import Hold, HoldUnfunded  # an unpaid root loads no payment code
+
+    hold = Hold(
+        message="paid tasks are waiting, because the root's payments are off",
+        hint="they continue when the operator restarts the root with --rpc URL",
+    )
+    await ledger.call(HoldUnfunded(hold=hold))
 
 
 async def watch_owed_rewards(server: ApiServer) -> None:

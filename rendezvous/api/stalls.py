@@ -64,11 +64,12 @@ async def find_job_stalls(server: ApiServer, job: JobView) -> tuple[Stall, ...]:
 
 
 def _may_be_held(server: ApiServer, job: JobView) -> bool:
-    return server.publisher.is_paid and bool(job.counts.get(Status.PENDING))
+    has_payer = server.publisher.is_paid or server.money.payer is not None
+    return has_payer and bool(job.counts.get(Status.PENDING))
 
 
 def read_funding_stall(server: ApiServer, reader: LedgerReader, job: JobView) -> Stall | None:
-    """Return the lack of gas or ether that keeps a job's paid tasks from workers."""
+    """Return the lack of gas, ether or a node that keeps a job's paid tasks from workers."""
     if not _may_be_held(server, job):
         return None
     from rendezvous.ledger.money.headroom import read_job_hold  # an unpaid root imports no payment code

@@ -37,7 +37,8 @@ from rendezvous.chain.view import AlertCondition, ChainAlertCode, ChainView, Out
 from rendezvous.ledger.cluster.roles import LeaderRole
 from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.ops import LedgerEvent
-from rendezvous.ledger.money.ops import ClaimSender, RequireLimits, Sender, SenderHeld
+from rendezvous.ledger.money.headroom import read_unfunded_hold
+from rendezvous.ledger.money.ops import ClaimSender, Hold, HoldUnfunded, RequireLimits, Sender, SenderHeld
 from rendezvous.ledger.money.reader import MoneyReader, read_money
 from swarm.errors import ConfigurationError, LedgerUnavailable, RpcError, RpcUnreachable
 from swarm.eth.gas import GasPrice
@@ -67,6 +68,16 @@ AUDIT_OVERDUE_S: Final = 6 * 3_600.0
 FUNDING_CHECK_INTERVAL_S: Final = 30.0
 #: One failed query does not prove pruning, because a provider may route it to a lagging node.
 STATE_CHECK_ATTEMPTS: Final = 3
+#: The conditions in which the root cannot fund a task, however much ether it has.
+_CANNOT_PAY: Final = frozenset(
+    {
+        ChainAlertCode.CHAIN_LOST,
+        ChainAlertCode.CHAIN_UNREACHABLE,
+        ChainAlertCode.CHAIN_REFUSES,
+        ChainAlertCode.SENDER_STOPPED,
+        ChainAlertCode.BATCH_REVERTS,
+    }
+)
 #: Conventional network names, by chain ID.
 _NETWORKS: Final = {1: "mainnet", 11155111: "sepolia", 17000: "holesky", HARDHAT_CHAIN_ID: "hardhat"}
 
@@ -248,10 +259,36 @@ class Reconciler:
             log.exception("pay_desk_failed")
             conditions = (_condition_for(exc),)
         self._update_alerts(conditions)
+        if await self._hold_unfunded(conditions):
+            delay_s = min(delay_s, self._settings.poll_s)
         if self._failures:
             retries = min(self._failures, MAX_DOUBLINGS)
             delay_s = backoff_delay(self._settings.poll_s, self._settings.sweep_s, retries=retries)
         return delay_s
+
+    async def _hold_unfunded(self, conditions: tuple[AlertCondition, ...]) -> bool:
+        """Make unfunded tasks wait from the alert for a condition that stops payments until its end.
+
+        A short outage raises no alert, and so stops no task. Return True if the tasks are waiting.
+        """
+        if self._active_holder is not None:  # another root pays
+            return False
+        codes = [condition.code for condition in conditions if condition.code in _CANNOT_PAY]
+        hold = None
+        try:
+            stored = await self._ledger.read(read_unfunded_hold)
+            if codes and (stored is not None or any(map(self.alerts.is_active, codes))):
+                hold = Hold(  # an alert's own message is for the operator, and may name the node
+                    message="paid tasks are waiting, because the root cannot make payments",
+                    hint=f"they continue when the operator has resolved the alert {codes[0]}",
+                )
+            if hold != stored:
+                await self._ledger.call(HoldUnfunded(hold=hold))
+        except LedgerUnavailable as exc:
+            log.warning("pay_desk_waits", reason=str(exc))
+        except Exception:  # as in ``sweep``, a bug must not stop payments permanently
+            log.exception("pay_desk_failed")
+        return hold is not None
 
     def _stand_by(self, held: SenderHeld) -> None:
         """Wait for the claim of another root to expire. Log once per holder."""
@@ -424,7 +461,7 @@ def check_same(sender: Sender, contract: Address, chain_id: int) -> None:
 
 def _condition_for(exc: Exception) -> AlertCondition:
     if isinstance(exc, RpcUnreachable):
-        hint = "tasks keep running, but funding and payments are paused; start the node, or use another --rpc"
+        hint = "payments and unfunded paid tasks are paused; start the node, or use another --rpc"
         return AlertCondition(ChainAlertCode.CHAIN_UNREACHABLE, f"the Ethereum node is unreachable: {exc}", hint)
     hint = "the query is retried automatically; if this persists, use another --rpc"
     return AlertCondition(ChainAlertCode.CHAIN_REFUSES, f"a chain query failed: {exc}", hint)

@@ -209,6 +209,8 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         until(lambda: root.api.task(funded["id"]).get("on_chain"), "the waiting task to be funded")
     until(lambda: "node is unreachable" in root.api.read_page("/money"), "the outage", guard=[root.process])
     assert "out of date, as of block" in root.api.read_page("/money")
+    (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
+    until(lambda: root.api.task(later["id"])["status"] == "completed", "a task during the outage", guard=[root.process])
     with running_hardhat(port):
         paid.ask("hardhat_setBalance", paid.chain.signer.address, hex(10**21))
         paid.ask("hardhat_mine", hex(50))
@@ -219,12 +221,9 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         until(lambda: "nothing is signed or sent" in root.api.read_page("/money"), "the alert on the Money page")
         assert "as of block" not in root.api.read_page("/money")
 
-        (later,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
-        view = until(
-            lambda: current if (current := root.api.task(later["id"]))["status"] == "completed" else None,
-            "the task to complete",
-            guard=[root.process],
-        )
+        (held,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
+        until(lambda: "the alert chain_lost" in show_screen(root, "why", held["id"]), "the reason for the wait")
+        view = root.api.task(later["id"])
         assert (view.get("on_chain"), view.get("paid")) == (None, None)
         assert nonce(paid) == 0
 
@@ -237,7 +236,8 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         root.options = (*options, "--p2p", "off")
         root.start()
         pay_one(root)
+        until(lambda: settled(root, [held["id"]]), "the task that waited to be paid", guard=[root.process])
         bob = scene.worker(root, "--p2p", "off", "--label", "late", name="bob")
         until(lambda: settled(root, [later["id"], funded["id"]]), "the open rewards to be paid", guard=[root.process])
-        assert [paid.ether(worker.address) for worker in (alice, bob)] == [2 * REWARD, REWARD]
+        assert [paid.ether(worker.address) for worker in (alice, bob)] == [3 * REWARD, REWARD]
         assert root.api.call("GET", f"/v1/content/{root.api.task(task)['result']}").status == 200

@@ -37,6 +37,7 @@ GAS: Final = "gas"  # the operator's gas limits
 UNECONOMIC_GAS: Final = "uneconomic_gas"  # the same with their defaults, for tasks whose gas exceeds their reward
 REQUESTER: Final = "requester:"  # followed by a name: that requester's gas limit
 COLLATERAL: Final = "collateral:"  # followed by an address: the part of that channel's collateral that is not earned
+UNFUNDED: Final = "unfunded"  # exists only while the root cannot pay, and has no amount: see ``HoldUnfunded``
 
 #: The counter that stores each field of ``TaskCosts``.
 _COST_COUNTERS: Final = {field: field.replace("_wei", "_gwei") for field in TaskCosts.__struct_fields__}
@@ -51,6 +52,7 @@ _PUT_LIMIT: Final = Sql("""
     VALUES (:name, :total_wei, '0', :message, :hint)
     ON CONFLICT (name) DO UPDATE SET total_wei = excluded.total_wei, message = excluded.message, hint = excluded.hint
 """)
+_DELETE_LIMIT: Final = Sql("DELETE FROM spending_limits WHERE name = :name")
 _SET_RESERVED: Final = Sql("UPDATE spending_limits SET reserved_wei = :reserved_wei WHERE name = :name")
 _PUT_WAITING: Final = Sql("""
     INSERT INTO unaffordable (job, cost, reward_wei) VALUES (:job, :cost, :reward_wei) ON CONFLICT DO NOTHING
@@ -156,7 +158,7 @@ class Headroom:
         """Return the reason why the root cannot afford to have a paid task run, by this worker if one is given."""
         if self._is_provided_for(row) or self._is_covered(row, worker):
             return None
-        return self._check_need(self._find_need(row))
+        return self._check_start(self._find_need(row))
 
     def reserve(self, row: TaskRow, worker: int) -> None:
         """Count down the cost of a task that passed ``check``."""
@@ -211,7 +213,7 @@ class Headroom:
             self._store(name, limit)
         self._limits.clear()
         payable = {need for _, need in self._list_covered(needs, entry.limits) - was_covered}
-        payable |= {need for need in needs if self._check_need(need) is None}
+        payable |= {need for need in needs if self._check_start(need) is None}
         jobs = sorted({job for job, need in waiting if need in payable})
         tx.db.run(_DELETE_FINISHED)
         for job in jobs:
@@ -219,6 +221,17 @@ class Headroom:
         if is_first:  # an earlier release's holds left no record of their jobs
             unpark_all(tx, who="reconciler")
         elif jobs:
+            unpark_jobs(tx, jobs, who="reconciler")
+
+    def hold_unfunded(self, hold: Hold | None) -> None:
+        """Begin or end the wait of unfunded tasks. Those that a limit still excludes are set aside again."""
+        tx = self._tx
+        if hold is not None:
+            tx.set_counter(HAS_SPENDING_LIMITS, 1)
+            self._store(UNFUNDED, Limit(total_wei=0, hold=hold))
+        elif tx.db.run(_DELETE_LIMIT, name=UNFUNDED) and (jobs := sorted({job for job, _ in self._list_waiting()})):
+            for job in jobs:
+                tx.db.run(_DELETE_WAITING, job=job)
             unpark_jobs(tx, jobs, who="reconciler")
 
     def flush(self) -> None:
@@ -242,7 +255,7 @@ class Headroom:
         needs = [need for job, need in self._list_waiting() if job == newest.job]
         if not (self._is_provided_for(newest) or newest.reward_wei == "0" or self._may_be_covered(newest)):
             needs.append(self._find_need(newest))
-        return next(filter(None, map(self._check_need, needs)), None)
+        return next(filter(None, map(self._check_start, needs)), None)
 
     def _may_be_covered(self, row: TaskRow) -> bool:
         if not row.on_channels:
@@ -271,6 +284,14 @@ class Headroom:
         if row.requirements.prepaid:
             return True
         return row.funding_generation > 1 and bool(self._tx.db.rows(_HAS_HELD, task=row.id))
+
+    def _check_start(self, need: Need) -> Hold | None:
+        """Return the reason why a task must wait. If the root cannot pay, no other remedy would help."""
+        shortage = self._check_need(need)
+        if shortage is None and need.cost is Cost.FUNDED:
+            return None
+        stop = self._get(UNFUNDED).hold
+        return shortage if stop == _NOT_SET else stop
 
     def _check_need(self, need: Need) -> Hold | None:
         costs = load_costs(self._tx)
@@ -342,6 +363,12 @@ def release_funded(tx: Transaction, sender: Address, nonce: int) -> None:
     for row in tx.tasks_by_id(tasks).values():
         if row.requirements.parked:
             tx.hosts.place_now(row, parked=False)
+
+
+def read_unfunded_hold(reader: Reader) -> Hold | None:
+    """Return the reason that ``HoldUnfunded`` has stored."""
+    limit = decode_limits(reader._database.select(_LIMIT, name=UNFUNDED)).get(UNFUNDED)
+    return None if limit is None else limit.hold
 
 
 def read_job_hold(reader: Reader, job: JobId) -> Hold | None:

@@ -484,6 +484,12 @@ class RequireLimits(Operation[None], frozen=True, kw_only=True):
     """Grant no paid task until a sender has set the spending limits, if none has yet."""
 
 
+class HoldUnfunded(Operation[None], frozen=True, kw_only=True):
+    """Keep the paid tasks that are not funded from workers, because the root cannot pay. None releases them."""
+
+    hold: Hold | None
+
+
 class ResumeSender(Operation[bool], frozen=True, kw_only=True):
     """Resume a stopped sender from ``next_nonce``. Returns True if it was stopped."""
 
