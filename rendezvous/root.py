@@ -34,7 +34,7 @@ from rendezvous.api.http.client_errors import silence_client_errors
 from rendezvous.api.http.protocol import ApiRunner
 from rendezvous.api.http.tls_site import require_https
 from rendezvous.api.ipfs_access import serve_ipfs_rpc
-from rendezvous.api.payments_off import watch_owed_rewards
+from rendezvous.api.payments_off import hold_unfunded_tasks, watch_owed_rewards
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
 from rendezvous.api.tls import create_tls_context
@@ -351,6 +351,7 @@ async def _open_ledger(stack: contextlib.AsyncExitStack, start: _StartUp) -> Led
 
 async def _open_payments(stack: contextlib.AsyncExitStack, start: _StartUp, ledger: Ledger) -> None:
     if start.signer is None:
+        await hold_unfunded_tasks(ledger)
         return
     from rendezvous.chain.reconcile import open_reconciler
 
