@@ -26,7 +26,7 @@ _SHADOW_HOSTS: Final = frozenset(
 )
 _NESTED_DOCUMENTS: Final = "iframe[srcdoc], template[shadowrootmode]"
 #: The end of a comment that text follows.
-_TEXT_AFTER_COMMENT: Final = re.compile(r"-->\s*+[^<]")
+_TEXT_AFTER_DIVIDER: Final = re.compile(r"-->\s*+[^<]|<(?i:wbr)\b")
 
 
 def assemble_document(
@@ -195,20 +195,24 @@ def _keep_links(fallback: LexborNode, tree: LexborHTMLParser) -> None:
 
 
 def may_have_divided_text(source: str) -> bool:
-    """Return whether text follows any comment."""
-    return _TEXT_AFTER_COMMENT.search(source) is not None
+    """Return whether text follows any comment, or there is a ``<wbr>``."""
+    return _TEXT_AFTER_DIVIDER.search(source) is not None
+
+
+def _is_divider(node: LexborNode) -> bool:
+    return node.is_comment_node or (node.tag == "wbr" and node.first_child is None)
 
 
 def join_divided_text(tree: LexborHTMLParser) -> None:
-    """Join the text that comments divide, as in React's ``$<!-- -->9.11``. The comments then follow the text."""
+    """Join the text that comments or ``<wbr>`` divide, as in React's ``$<!-- -->9.11``. They then follow the text."""
     visited: set[int] = set()
-    for comment in [node for node in tree.root.traverse() if node.is_comment_node] if tree.root else ():
-        first = comment.prev
-        if comment.mem_id in visited or first is None or not first.is_text_node:
+    for divider in list(filter(_is_divider, tree.root.traverse())) if tree.root else ():
+        first = divider.prev
+        if divider.mem_id in visited or first is None or not first.is_text_node:
             continue
         texts = [first]
-        node: LexborNode | None = comment
-        while node is not None and not node.is_element_node:
+        node: LexborNode | None = divider
+        while node is not None and (node.is_text_node or _is_divider(node)):
             if node.is_text_node:
                 texts.append(node)
             else:

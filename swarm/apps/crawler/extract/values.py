@@ -9,7 +9,7 @@ from typing import Final
 
 from swarm.apps.crawler.extract.numbers.affixes import read_parentheses
 from swarm.apps.crawler.extract.numbers.amounts import POINT, Amount, find_amounts, has_no_break_space
-from swarm.apps.crawler.extract.numbers.cldr import normalize
+from swarm.apps.crawler.extract.numbers.cldr import normalize, remove_invisible
 from swarm.apps.crawler.extract.numbers.context import NumberContext
 from swarm.apps.crawler.extract.numbers.multipliers import starts_with_multiplier
 from swarm.apps.crawler.extract.visible_text import (
@@ -95,7 +95,7 @@ def number_in_html(
     fragment: str, decimal_mark: str = "", *, context: NumberContext | None = None
 ) -> int | float | None:
     """Return the number in a string that may be HTML. Form values and text for screen readers are a last resort."""
-    runs = [run for run in read_runs(fragment) if not run.is_footnote]
+    runs = [_remove_invisible(run) for run in read_runs(fragment) if not run.is_footnote]
     if starts_with_expression(runs):
         return None
     printed = [run for run in runs if not (run.is_control or _is_spoken_label(run))]
@@ -103,6 +103,10 @@ def number_in_html(
     if number is None and len(printed) < len(runs) and not _has_digits(printed):
         return _number_in_runs(runs, decimal_mark, context)
     return number
+
+
+def _remove_invisible(run: Run) -> Run:
+    return run if run.text.isascii() else run._replace(text=remove_invisible(run.text))
 
 
 def _has_digits(runs: Sequence[Run]) -> bool:
@@ -141,7 +145,7 @@ def _strike_former_price(runs: Sequence[Run]) -> Sequence[Run]:
 
 def number_in_data(value: str, decimal_mark: str = "", *, context: NumberContext | None = None) -> int | float | None:
     """Return the number in a value written for machines, where the point in a bare number is a decimal point."""
-    if _BARE_NUMBER.fullmatch(value):  # it does not follow the page's language
+    if _BARE_NUMBER.fullmatch(remove_invisible(value)):  # it does not follow the page's language
         return number_in_html(value, decimal_mark or ("." if "." in value else ""))
     return number_in_html(value, decimal_mark, context=context)
 

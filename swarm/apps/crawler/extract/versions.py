@@ -11,7 +11,7 @@ from typing import Final
 
 from swarm.content.manifest import Manifest
 
-VERSIONS: Final[Mapping[str, str]] = {"scrape": "7", "crawl-page": "8"}
+VERSIONS: Final[Mapping[str, str]] = {"scrape": "8", "crawl-page": "9"}
 
 
 def find_other_version(manifest: Manifest) -> str | None:

@@ -63,7 +63,7 @@ class _AmbiguousError(Exception):
 
 def has_no_break_space(text: str) -> bool:
     """Return whether a no-break space joins digits to a word, which ``cldr.normalize`` does not preserve."""
-    return _NO_BREAK_SPACE.search(text) is not None
+    return _NO_BREAK_SPACE.search(cldr.remove_invisible(text)) is not None
 
 
 def find_amounts(
@@ -90,6 +90,7 @@ def find_amounts(
 
 def expand_multipliers(text: str, context: NumberContext | None) -> str:
     """Write a text's compact numbers in plain digits, so that a currency after a multiplier is next to them."""
+    text = cldr.remove_invisible(text)
     if not _DIGIT_AND_LETTER.search(text):
         return text
     expanded = cldr.normalize(text)

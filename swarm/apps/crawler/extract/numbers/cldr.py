@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Mapping
@@ -13,7 +14,14 @@ import orjson
 
 #: Longer than any currency symbol or compact form.
 MAX_WORD_CHARS: Final = 24
-_DIRECTION_MARKS: Final = "\u061c\u200e\u200f\u202a\u202b\u202c\u202d\u202e\u2066\u2067\u2068\u2069"
+#: Soft hyphens, word joiners, direction marks and variation selectors. Invisible operators do separate numbers.
+_FORMAT_CHARACTERS: Final = re.compile(
+    r"[\xad\u034f\u061c\u180e\u200e\u200f\u202a-\u202e\u2060\u2066-\u206f\ufe00-\ufe0f\ufeff]"
+)
+#: Zero-width spaces and joiners, except after a letter of a word that goes on: Thai and Persian end words with them.
+_ZERO_WIDTH: Final = re.compile(
+    r"(?:^|(?<=[\d\s.,'’(+−–-]))[\u200b-\u200d]++|(?<![\u200b-\u200d])[\u200b-\u200d]++(?![^\W\d])"
+)
 #: These keep their identity, because unlike a hyphen they say whether they are a sign.
 _DISTINCT_DASHES: Final = "–−"
 _VARIANTS: Final = str.maketrans("，．＄￥％’\N{ARABIC THOUSANDS SEPARATOR}\N{ARABIC COMMA}", ",.$¥%'',")
@@ -42,15 +50,20 @@ def _load_table() -> Any:
 
 
 @functools.cache
-def _build_translation() -> dict[int, int | None]:
+def _build_translation() -> dict[int, int]:
     hyphens = {ord(sign): ord("-") for sign in _load_table()["minus_signs"] if sign not in _DISTINCT_DASHES}
-    return {**_VARIANTS, **hyphens, **dict.fromkeys(map(ord, _DIRECTION_MARKS))}
+    return {**_VARIANTS, **hyphens}
+
+
+def remove_invisible(text: str) -> str:
+    """Remove the characters that only guide line breaks or direction, such as a zero-width space in ``$1,299``."""
+    return text if text.isascii() else _ZERO_WIDTH.sub("", _FORMAT_CHARACTERS.sub("", text))
 
 
 def normalize(text: str) -> str:
-    """Remove direction marks, collapse whitespace, and replace variants of signs and separators."""
+    """Remove invisible characters, collapse whitespace, and replace variants of signs and separators."""
     if not text.isascii():
-        text = unicodedata.normalize("NFC", text).translate(_build_translation())
+        text = unicodedata.normalize("NFC", remove_invisible(text)).translate(_build_translation())
     return " ".join(text.split())
 
 
@@ -74,7 +87,7 @@ def load_locale(name: str) -> Locale:
     suffixes: dict[str, Form] = {}
     prefixes: dict[str, Form] = {}
     for pattern, power in entry["forms"].items():
-        before, _, after = unicodedata.normalize("NFC", pattern).partition("0")
+        before, _, after = unicodedata.normalize("NFC", remove_invisible(pattern)).partition("0")
         form = Form(0 if before and after else power, " " in (before[-1:], after[:1]), entry["decimal"])
         forms = prefixes if before else suffixes
         word = fold_word((before or after).strip())

@@ -256,3 +256,44 @@ def test_loss_in_parentheses_is_never_positive(markup: str, number: float | None
 )
 def test_exponent_or_multiplier_is_not_dropped_or_invented(language: str, text: str, number: float | None) -> None:
     assert read(text, language) == number
+
+
+@pytest.mark.parametrize(
+    "invisible",
+    ["<wbr>", "<WBR/>", "<wbr class=a>", "&#8203;", "&shy;", "&#8288;", "&#xfeff;", "&zwj;", "&zwnj;", "&lrm;&#8203;"],
+)
+@pytest.mark.parametrize(
+    ("parts", "number"),
+    [
+        (["1", "2", "9", "9", ".", "5", "0"], 1299.5),
+        (["-", "$", "1", ",", "299"], -1299),
+        (["1", "&nbsp;", "299", ",", "50", " ", "€"], 1299.5),
+        (["1.2", " ", "million"], 1_200_000),
+        (["<b>$19</b>", "<sup>", "99", "</sup>"], 19.99),
+        (["12", "<br>", "345"], 12),
+    ],
+)
+def test_an_invisible_character_does_not_end_a_number(parts, invisible, number):
+    for index in range(len(parts) + 1):
+        assert read("".join([*parts[:index], invisible, *parts[index:]])) == number, index
+    assert read(invisible.join(parts)) == number
+
+
+@pytest.mark.parametrize(
+    ("language", "text", "number"),
+    [("de", "2 Mil&shy;li&shy;o&shy;nen", 2_000_000), ("fa", "12 هزار&zwnj;تومان", 12_000), ("", "2&#x2063;3", 2)],
+)
+def test_invisible_characters_may_separate_words_or_numbers(language, text, number):
+    assert read(text, language) == number
+
+
+@pytest.mark.parametrize("text", ["$1<wbr>299.00", "$1&#8203;,299", "$&#8288;1,&shy;299"])
+def test_every_reader_ignores_invisible_characters(text):
+    product = f"<h1>Green tea</h1><p class=price>{text}</p><button>Add to cart</button>"
+    card = '<li><a href="/p/{0}"><img src="/{0}.jpg"><h2>Green tea number {0}</h2></a><p class=price>{1}</p></li>'
+    cards = "<ul>" + "".join(card.format(number, text) for number in range(6))
+    fields = {"own": "p::text number:", "text": "p text: number:", "xpath": "//p/text() number:"}
+
+    assert read_rows(product, fields) == [dict.fromkeys(fields, 1299)]
+    assert [row["price"] for row in read_rows(product, {}, "auto:product")] == [1299]
+    assert [row["price"] for row in read_rows(cards, {}, "auto:list")] == [1299] * 6
