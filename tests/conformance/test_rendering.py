@@ -216,8 +216,9 @@ def test_screenshots_are_saved_beside_the_output_and_other_responses_are_not_ren
     site.pages["/data"] = {"n": 1}
     Path("out").mkdir()
     urls = [f"{site.url}/{name}" for name in ("tea", "data", "missing")]
+    statuses = ("--spec", '{"ok_status": [200, 404]}')
 
-    assert swarm("submit", *urls, *RENDER, "--screenshot", "-o", "out/pages.jsonl").code == 0
+    assert swarm("submit", *urls, *RENDER, *statuses, "--screenshot", "-o", "out/pages.jsonl").code == 0
 
     rows = {row["_url"]: row for row in map(json.loads, Path("out/pages.jsonl").read_text().splitlines())}
     assert [(rows[url]["status"], "_screenshot" in rows[url]) for url in urls] == [

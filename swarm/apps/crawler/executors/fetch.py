@@ -1,8 +1,7 @@
 """The ``fetch`` executor, which stores response bodies.
 
-Every response is a result, including a 404 or 500, unless ``ok_status`` restricts the statuses. A 429 or a challenge
-page always fails, and a 403 fails unless ``ok_status`` lists it. A page that is cut off, or hidden behind a login
-form, fails too.
+An error status, such as 404 or 500, fails unless ``ok_status`` lists it. A 429 or a challenge page always fails, and so
+does a page that is cut off or hidden behind a login form.
 """
 
 from __future__ import annotations
@@ -23,13 +22,13 @@ from swarm.executors.families import PAGE
 from swarm.executors.spec import HttpStatus, read_spec
 from swarm.wire import TaskBody
 
-_ANY_BUT_BLOCKED = frozenset(range(100, 600)) - {403}
+_ANY_BUT_ERRORS = frozenset(range(100, 400))
 
 
 class FetchSpec(PageSpec, frozen=True):
-    """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses that do not indicate a block."""
+    """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses below 400."""
 
-    ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
+    ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] = _ANY_BUT_ERRORS
 
 
 class Fetch(ListExecutor):
@@ -50,10 +49,9 @@ class Fetch(ListExecutor):
     async def run(self, task: TaskBody, tools: Tools) -> Execution:
         """Fetch the task's URLs and store their bodies."""
         spec = self.read(task.spec)
-        ok_status = _ANY_BUT_BLOCKED if spec.ok_status is None else spec.ok_status
 
         async def process(capture: Capture) -> UrlOutcome:
-            await self._check_page(task, capture, tools, ok_status)
+            await self._check_page(task, capture, tools, spec.ok_status)
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
             return await store_page(page, tools, {}, look=describe_look(task, page, b""))
 

@@ -110,9 +110,15 @@ async def test_fetch_stores_body_and_metadata() -> None:
     assert outcome.records is None
 
 
+@pytest.mark.parametrize(("status", "reason"), [(401, "http_4xx"), (404, "http_4xx"), (500, "http_5xx")])
+async def test_fetch_fails_on_an_error_status(status: int, reason: str) -> None:
+    assert (await expect_failure(Fetch(), {"/": reply(b"no", status)}, ["/"])).reason == reason
+
+
 @pytest.mark.parametrize("status", [201, 404, 410, 500, 503])
-async def test_fetch_accepts_error_statuses(status: int) -> None:
-    execution, store, _ = await run(Fetch(), {"/": reply(b"as it is", status)}, ["/"])
+async def test_fetch_accepts_the_error_statuses_of_its_spec(status: int) -> None:
+    spec = {"ok_status": [status]} if status >= 400 else {}
+    execution, store, _ = await run(Fetch(), {"/": reply(b"as it is", status)}, ["/"], spec)
 
     assert (execution.outcomes[0].status, execution.outcomes[0].reason) == (status, None)
     assert store.read(execution.outcomes[0].body) == b"as it is"
@@ -290,7 +296,7 @@ async def test_deferral_after_a_success_fails_only_that_url() -> None:
 
 async def test_a_manifest_of_a_hundred_urls_can_be_written_and_read() -> None:
     paths = [f"/{number}" for number in range(100)]
-    execution, _, _ = await run(Fetch(), {}, paths)
+    execution, _, _ = await run(Fetch(), dict.fromkeys(paths, reply(b"tea")), paths)
     manifest = Manifest(task=TASK_ID, worker=ALICE, kind="fetch", outcomes=execution.outcomes)
 
     assert decode_manifest(encode_manifest(manifest)) == manifest
