@@ -23,9 +23,10 @@ from swarm.apps.crawler.mcp.tools import Tools
 from swarm.apps.crawler.web.guard import Guard
 from swarm.cli.crawling.export_process import export
 from swarm.client import Client
-from swarm.errors import IncompleteRun
+from swarm.errors import BadRun, IncompleteRun
 from swarm.outputs import read_verdict, save
 from swarm.protocol.deliveries import ExportRequest, ScheduleOutput
+from swarm.wire import NewTask
 from tests.conformance.test_steps import client, site, swarm  # noqa: F401 -- fixtures
 
 # ruff: noqa: F811 -- the fixtures are imported
@@ -449,7 +450,7 @@ def test_an_incomplete_run_does_not_shrink_a_complete_output(swarm, client, site
         before = read_output(name)
         result = swarm("results", incomplete, "-o", name)
         assert (result.code, read_output(name)) == (6, before), name
-        assert f"{name} was not changed because this run is incomplete" in result.err
+        assert f"{name} was not changed because this run may lack data" in result.err
         if name in ("a.jsonl", "a.json", "a.csv", "a.tsv", "a.parquet"):
             assert "it would replace 24 rows with 2" in result.err
         assert swarm("results", incomplete, "-o", name, "--accept").code == 0
@@ -484,6 +485,60 @@ def test_one_forbidden_page_does_not_let_more_of_them_shrink_an_output(swarm, cl
     assert run("/3") == (4, "incomplete", [6, 6])
     assert run("/3", "/4") == (6, "withheld", [6, 6])
     assert run("/3") == (4, "incomplete", [6, 6])
+
+
+def fill_list(site, rows, total):
+    items = "".join(f"<li><b>Tree {n}</b></li>" for n in range(rows))
+    site.pages["/"] = f"<ul>{items}</ul><p>Showing 1 to {rows} of {total} entries</p><script src=/pager.js></script>"
+
+
+@pytest.mark.parametrize("name", ["a.csv", "a.sqlite", "a.car"])
+def test_a_new_doubt_protects_an_output(swarm, client, site, name):
+    def run(rows, total):
+        fill_list(site, rows, total)
+        return swarm("crawl", site.url, *FIELDS, "-o", name)
+
+    assert run(60, 60).code == 0
+    before = read_output(name)
+    result = run(20, 60)
+    assert (result.code, read_output(name)) == (6, before)
+    assert "shows a total of 60" in result.err
+    assert (swarm("results", "last", "-o", name).code, read_output(name)) == (6, before), "the export is repeated"
+    with pytest.raises(BadRun, match="may lack data"):
+        save(client, next(client.jobs()).id, name)
+
+    assert swarm("results", "last", "-o", name, "--accept").code == 0
+    before = read_output(name)
+    assert run(10, 50).code == 0, "the output has the same doubt"
+    assert read_output(name) != before
+
+
+def test_a_new_doubt_withholds_a_delivery(swarm, client, root, site):
+    def deliver(rows):
+        fill_list(site, rows, 60)
+        swarm("crawl", site.url, *FIELDS)
+        request = {"url": root.url, "key": root.operator_key, "job": next(client.jobs()).id, "name": "run.csv"}
+        output = ScheduleOutput(str(Path("run.csv").resolve()))
+        return export(ExportRequest(**request, output=output, force=False, is_truncated=False))
+
+    assert deliver(60).state == "delivered"
+    delivery = deliver(20)
+    assert (delivery.state, Path("run.csv").read_text().count("Tree")) == ("withheld", 60)
+    assert "shows a total of 60" in delivery.detail
+
+
+def test_a_listed_file_with_an_error_status_is_a_failure(swarm, client, site):
+    site.pages |= {"/a.pdf": "%PDF-1.7", "/b.pdf": 401, "/c.pdf": 404}
+    urls = [f"{site.url}/{name}.pdf" for name in "abc"]
+
+    result = swarm("submit", *urls, "-o", "a.jsonl")
+    assert (result.code, len(read_output("a.jsonl").splitlines())) == (4, 1)
+    assert "Incomplete:\n  2 pages failed: http_4xx" in result.err
+    with pytest.raises(IncompleteRun, match="2 pages failed"):
+        save(client, client.submit([NewTask(kind="fetch", urls=(url,)) for url in urls]).job, "b.jsonl")
+
+    assert swarm("submit", *urls, "--spec", '{"ok_status": [200, 401, 404]}', "-o", "c.jsonl").code == 0
+    assert [json.loads(line)["status"] for line in read_output("c.jsonl").splitlines()] == [200, 401, 404]
 
 
 def test_only_lost_siblings_protect_an_output(swarm, site):

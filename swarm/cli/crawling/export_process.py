@@ -49,6 +49,7 @@ def export(request: ExportRequest) -> DeliveryView:
     def select_rows(result: Result) -> Iterator[dict[str, Any]]:
         return without_ids(default_rows(result), output.no_ids)
 
+    builder = None
     try:
         target = attrs.evolve(read_target(output.location, output.format, table=output.table), name=request.name)
         with Client(request.url, request.key) as client:
@@ -66,7 +67,8 @@ def export(request: ExportRequest) -> DeliveryView:
                 builder.count(catalog.TRUNCATED_LIST)
             report = builder.finish(client)
     except BadRun as exc:
-        return outcome(state=DeliveryState.WITHHELD, detail=str(exc))
+        doubts = builder.build().select(Severity.DOUBT) if builder else []
+        return outcome(state=DeliveryState.WITHHELD, detail="; ".join([str(exc), *(one.message for one in doubts)]))
     except _Unreadable as exc:
         return outcome(state=DeliveryState.FAILED, detail=str(exc))
     except (SwarmError, OSError) as exc:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from swarm.apps.crawler.outputs.incomplete import Identify, list_repeated_gaps
+from swarm.apps.crawler.outputs.incomplete import Identify, list_new_doubts, list_repeated_gaps
 from swarm.apps.crawler.outputs.target import DATABASES, Target
 from swarm.apps.crawler.reports.catalog import UNREADABLE
 from swarm.apps.crawler.reports.decisions import PendingOutput, Replacement, may_replace
@@ -24,6 +24,7 @@ def check_replacement(report: JobReport, target: Target, identify: Identify, *, 
         has_new_data=has_new_data,
         has_previous_data=True,
         repeated_gaps=list_repeated_gaps(target, report, identify) if report.gaps else (),
+        new_doubts=list_new_doubts(target, report, identify),
         is_table=target.format in DATABASES,
     )
     decision = may_replace(report, output)

@@ -1,7 +1,8 @@
-"""The rule that an incomplete run must not replace an output with fewer whole rows, unless its gaps are not new.
+"""The rule that a run with new gaps or doubts must not replace an output with fewer whole rows.
 
-Outputs have no place for a verdict, so this machine keeps a marker for each output that an incomplete run wrote. It has
-a line that identifies the content, and a line with the run's gaps. Any other output is assumed to be complete.
+Outputs have no place for a verdict, so this machine keeps a marker for each output that it writes. One line identifies
+the content, one has the run's gaps, and one has its doubts. An output without a marker is assumed to have no gaps. Its
+doubts are unknown, and many sites always give some, so none counts as new.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Set
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, NamedTuple
 
-from swarm.apps.crawler.outputs.spool import spool_directory
+from swarm.apps.crawler.outputs.spool import MARKER_SUFFIX, spool_directory
 from swarm.apps.crawler.outputs.target import DATABASES, Target
 from swarm.apps.crawler.reports.catalog import UNFINISHED
-from swarm.client.jobs.report import JobFinding, JobReport
+from swarm.client.jobs.report import JobFinding, JobReport, Severity
 from swarm.client.joins import ERROR
 from swarm.client.results import WARNING
 from swarm.errors import BadRun
@@ -27,12 +28,39 @@ from swarm.system.text.counts import number_of
 
 #: Returns a value that changes when anything replaces an output's content, or None if the content cannot be read.
 Identify = Callable[[], str | None]
+#: A doubt's count varies with the site's content. Four small pages after three are the same doubt, but forty are not.
+DOUBT_GROWTH: Final = 2
+
+
+class _Marker(NamedTuple):
+    """The counts of an output's gaps and doubts, each None if unknown. Releases up to 0.8.0 recorded no doubts."""
+
+    gaps: dict[str, int] | None = None
+    doubts: dict[str, int] | None = None
 
 
 def list_repeated_gaps(target: Target, report: JobReport, identify: Identify) -> list[JobFinding]:
     """Return a run's gaps that the run which wrote an output had too, with at least the same count."""
-    before, after = Counter(_read_gaps(target, identify)), _count_gaps(report)
+    before = Counter((_read_marker(target, identify) or _Marker()).gaps)
+    after = _count_gaps(report)
     return [gap for gap in report.gaps if after[_name_gap(gap)] <= before[_name_gap(gap)]]
+
+
+def list_new_doubts(target: Target, report: JobReport, identify: Identify) -> list[JobFinding]:
+    """Return a run's doubts that the run which wrote an output is known not to have had, or to have had far less."""
+    doubts = report.select(Severity.DOUBT)
+    marker = _read_marker(target, identify) if doubts else None
+    if marker is None or marker.doubts is None:
+        return []
+    counts = _count_doubts(report)
+    return [doubt for doubt in doubts if counts[doubt.code] > DOUBT_GROWTH * marker.doubts.get(doubt.code, 0)]
+
+
+def _count_doubts(report: JobReport) -> Counter[str]:
+    counts: Counter[str] = Counter()
+    for doubt in report.select(Severity.DOUBT):
+        counts[doubt.code] += max(doubt.count, 1)
+    return counts
 
 
 def _count_gaps(report: JobReport) -> Counter[str]:
@@ -49,32 +77,37 @@ def _name_gap(gap: JobFinding) -> str:
     return f"{gap.source}:{gap.code}:{gap.checksum}"
 
 
-def _read_gaps(target: Target, identify: Identify) -> dict[str, int] | None:
-    """Return the gaps of an output's current content, or None if it has no marker. Earlier releases recorded none."""
+def _read_marker(target: Target, identify: Identify) -> _Marker | None:
+    """Return the marker of an output's current content, or None if it has none."""
     try:
-        identity, _, gaps = _locate_marker(target).read_text().partition("\n")
-        return json.loads(gaps or "{}") if identity == identify() else None
+        identity, *lines = _locate_marker(target).read_text().splitlines()
+        return _Marker(*map(json.loads, lines[:2])) if identity == identify() else None
     except (OSError, ValueError):
         return None
 
 
-def list_skippable_tasks(target: Target, run: str, known: Set[TaskId], identify: Identify) -> Set[TaskId]:
+def list_skippable_tasks(
+    target: Target, run: str, known: Set[TaskId], identify: Identify, *, has_previous: bool
+) -> Set[TaskId]:
     """Return those of an output's ``known`` tasks that have no gap, so that the verdict need not see their results.
 
     A table can have the rows of results with gaps: if the run has finished, or if an earlier release wrote them. Rows
     do not name their release, so this one keeps a marker for each run that it starts in a table.
+
+    Doubts come from samples of all results, so no task is skipped if the output ``has_previous`` data.
     """
     if target.format not in DATABASES:
-        return known
+        return frozenset() if has_previous else known
     try:
         started = _locate_marker(target).with_suffix(f".{hashlib.sha256(run.encode()).hexdigest()[:16]}.started")
         if not known:
             started.touch()
     except OSError:  # without the marker, every result is read again
         return frozenset()
-    if started.exists() and _read_gaps(target, identify) is None:
-        return known
-    return frozenset()
+    if has_previous or not started.exists():
+        return frozenset()
+    marker = _read_marker(target, identify)
+    return known if marker is None or (marker.gaps == {} and not marker.doubts) else frozenset()
 
 
 def check_rows(target: Target, before: int, rows: Iterable[Mapping[str, Any]]) -> None:
@@ -95,20 +128,23 @@ def check_bytes(target: Target, before: int, after: int) -> None:
 
 
 def describe_kept_output(name: str, reason: str) -> BadRun:
-    """Return the error for an output that an incomplete run may not replace."""
-    return BadRun(f"{name} was not changed because this run is incomplete, and {reason}")
+    """Return the error for an output that a run with new gaps or doubts may not replace."""
+    return BadRun(f"{name} was not changed because this run may lack data, and {reason}")
 
 
-def record_verdict(target: Target, report: JobReport, identify: Identify) -> None:
-    """Remember the gaps of an output that has just been written."""
-    with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
-        if report.is_complete or (identity := identify()) is None:
+def record_verdict(target: Target, report: JobReport, identify: Identify, *, is_resumed: bool = False) -> None:
+    """Remember the gaps and doubts of an output that has just been written. A resumed export has not seen them all."""
+    with contextlib.suppress(OSError):  # the state directory may be read-only
+        if (identity := identify()) is None:
             _locate_marker(target).unlink()
-        else:
-            _locate_marker(target).write_text(f"{identity}\n{json.dumps(_count_gaps(report))}")
+            return
+        doubts: dict[str, int] | None = _count_doubts(report)
+        if is_resumed:  # if the same rows were exported before, that export saw their doubts
+            doubts = (_read_marker(target, identify) or _Marker()).doubts
+        _locate_marker(target).write_text(f"{identity}\n{json.dumps(_count_gaps(report))}\n{json.dumps(doubts)}")
 
 
 def _locate_marker(target: Target) -> Path:
     location = target.location if "://" in target.location else os.path.realpath(target.location)
     digest = hashlib.sha256(repr([location, target.table]).encode()).hexdigest()
-    return spool_directory(os.environ) / f"{digest[:32]}.incomplete"
+    return spool_directory(os.environ) / f"{digest[:32]}{MARKER_SUFFIX}"

@@ -68,7 +68,7 @@ def save(
     """Export a job's rows or pages, waiting for the job to finish.
 
     Repeat the call to resume after an interruption. Existing data is kept if the run is bad, extracted nothing or had
-    only failures, or if it has fewer rows and a gap that the output's previous run did not have.
+    only failures, or if it has fewer rows and a gap or doubt that the output's previous run did not have.
 
     Args:
         client: A client for the job's swarm.
@@ -91,8 +91,8 @@ def save(
 
     Raises:
         IncompleteRun: The job is incomplete. Raised after its rows are written.
-        BadRun: The run is bad. Or existing data was kept, because the run extracted nothing, is incomplete and smaller,
-            or would delete the pages of a different job from a folder.
+        BadRun: The run is bad. Or existing data was kept, because the run extracted nothing, may lack data and is
+            smaller, or would delete the pages of a different job from a folder.
         ConfigurationError: The output or its format is not supported.
         OSError: The file cannot be created.
         SwarmError: Writing failed, or the root became unreachable.
@@ -191,7 +191,8 @@ def write_output(
     """
     with open_output(target, run, selection=selection, force=force) as writer:
         has_data = bool(writer.known)
-        for batch in read_batches(list_skippable_tasks(target, run, writer.known, writer.identify)):
+        skippable = list_skippable_tasks(target, run, writer.known, writer.identify, has_previous=writer.has_previous)
+        for batch in read_batches(skippable):
             for result, items in batch:
                 each(result)
                 is_whole = builder.add(result)
@@ -202,15 +203,14 @@ def write_output(
                     # Nor is a result with a gap, which the report needs to see.
                     _add_result(writer, target, result, items, is_final=has_data and is_whole)
             writer.flush()
-        builder.refresh(client)  # rows may be missing if the job was deleted meanwhile
-        report = builder.build()
+        report = builder.finish(client)  # it raises if the job was deleted meanwhile, so that rows may be missing
         decision = Replacement.ALLOWED
         if writer.has_previous and not force:
             decision = check_replacement(report, target, writer.identify, has_new_data=has_data)
         if decision is Replacement.ALL_FAILED:
             return None
         written = writer.finish(may_shrink=decision is Replacement.ALLOWED)
-        record_verdict(target, report, writer.identify)
+        record_verdict(target, report, writer.identify, is_resumed=builder.is_resumed)
     return written
 
 

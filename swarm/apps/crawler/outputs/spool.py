@@ -26,6 +26,9 @@ from swarm.system.process.xdg import get_xdg_home
 
 #: Spools older than this are considered abandoned.
 MAX_AGE_S: Final = 30 * 86_400.0
+#: The file with an output's gaps and doubts. It must outlast the interval of a monthly or quarterly job.
+MARKER_SUFFIX: Final = ".incomplete"
+MAX_MARKER_AGE_S: Final = 100 * 86_400.0
 _TASK_CHARS: Final = 36
 
 
@@ -34,8 +37,9 @@ def spool_directory(environment: Mapping[str, str]) -> Path:
     base = get_xdg_home("state", environment) / "swarm" / "outputs"
     base.mkdir(parents=True, exist_ok=True, mode=0o700)
     for old in base.iterdir():
+        max_age_s = MAX_MARKER_AGE_S if old.suffix == MARKER_SUFFIX else MAX_AGE_S
         with contextlib.suppress(FileNotFoundError):
-            if old.stat().st_mtime < time.time() - MAX_AGE_S:
+            if old.stat().st_mtime < time.time() - max_age_s:
                 shutil.rmtree(old) if old.is_dir() else old.unlink()
     return base
 

@@ -105,6 +105,12 @@ class ReportBuilder:
         self._exclusions: set[str] = set()
         self._fields_with_values: set[str] = set()
         self._inspected: list[JobFinding] = []
+        self._has_read_samples = False
+
+    @property
+    def is_resumed(self) -> bool:
+        """True if some results came without their content, so that the report may lack doubts about them."""
+        return self._totals.is_resumed
 
     @cached_property
     def _seen(self) -> DiskSet[Any]:
@@ -278,6 +284,12 @@ class ReportBuilder:
     def finish(self, client: Client, *, imposed_max_pages: int = DEFAULT_MAX_PAGES) -> JobReport:
         """Return the report. ``imposed_max_pages`` is a page limit that the job's author could not raise."""
         self.refresh(client)
+        if not self._has_read_samples:  # an output is judged before the command's summary
+            self._read_samples(client)
+            self._has_read_samples = True
+        return self.build(imposed_max_pages=imposed_max_pages)
+
+    def _read_samples(self, client: Client) -> None:
         first = next(iter(client.tasks(job=self.job.id)), None)
         self.first_spec = first.spec if first else {}
         spec = self._spec or self.first_spec
@@ -285,7 +297,6 @@ class ReportBuilder:
             spec = self._find_written_values(client, spec)
         self.read_files(_download(client, self.list_files()))
         self.inspect(spec, read_hints(_download(client, list(self.samples.urls))))
-        return self.build(imposed_max_pages=imposed_max_pages)
 
     def list_files(self) -> list[Cid]:
         """Return the stored pages and links that ``read_files`` needs, once all results are added."""

@@ -54,6 +54,8 @@ class PendingOutput(NamedTuple):
     has_previous_data: bool = False
     #: The run's gaps that the previous data has too.
     repeated_gaps: Sequence[JobFinding] = ()
+    #: The run's doubts that the previous data does not have.
+    new_doubts: Sequence[JobFinding] = ()
     is_table: bool = False
     #: Nobody watches the export, so a bad run in a new file would pass for a good one.
     is_unattended: bool = False
@@ -90,4 +92,4 @@ def may_replace(report: JobReport, output: PendingOutput) -> Replacement:
 def _may_shrink(report: JobReport, output: PendingOutput) -> bool:
     new_gaps = [gap for gap in report.gaps if gap not in output.repeated_gaps]
     # A table keeps the rows of pages that failed.
-    return all(output.is_table and gap.source == "failure" for gap in new_gaps)
+    return not output.new_doubts and all(output.is_table and gap.source == "failure" for gap in new_gaps)

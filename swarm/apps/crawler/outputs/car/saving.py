@@ -32,7 +32,7 @@ def save_archive(
     ``each`` must add the results to ``builder``.
 
     Raises:
-        BadRun: An earlier file was kept because the run is bad, has no pages, or is incomplete and smaller.
+        BadRun: An earlier file was kept because the run is bad, has no pages, or may lack data and is smaller.
     """
     destination = Destination(target)
     builder.job = job = wait_until_final(client, builder.job.id)
@@ -49,7 +49,7 @@ def save_archive(
         with contextlib.closing(CarWriter(file)) as car:
             archive = write_archive(client, job.id, car.put, each=each)
             car.finish(archive.cid)
-        report = builder.build()
+        report = builder.finish(client)
         if is_guarded and check(report, has_new_data=bool(archive.pages or archive.rows)) is Replacement.UNLESS_SMALLER:
             destination.check_size(file)
     record_verdict(target, report, destination.identify)

@@ -8,7 +8,7 @@ from swarm.apps.crawler.outputs.incomplete import record_verdict
 from swarm.apps.crawler.outputs.output import open_output
 from swarm.apps.crawler.outputs.s3 import Bucket
 from swarm.apps.crawler.outputs.target import read_target
-from swarm.apps.crawler.reports.catalog import CANCELLED, PARTIAL_PAGES, PARTIAL_ROWS
+from swarm.apps.crawler.reports.catalog import BARE_PAGES, CANCELLED, PARTIAL_PAGES, PARTIAL_ROWS, SCRIPT_PAGES
 from swarm.apps.crawler.reports.decisions import Replacement
 from swarm.apps.crawler.reports.failures import FailureLog, PageFailure
 from swarm.client.jobs.report import JobFinding, JobReport, Severity
@@ -79,6 +79,31 @@ def test_an_output_is_protected_from_gaps_that_its_previous_run_did_not_have(out
 
     assert write(output, "4", [OAK, ELM], report_gaps(PARTIAL_ROWS.create(2))) == 2
     assert write(output, "5", [OAK], report_gaps(PARTIAL_ROWS.create(1))) == 1
+
+
+@pytest.mark.slow
+def test_an_output_is_protected_from_doubts_that_its_previous_run_did_not_have(output):
+    write(output, "1", [OAK, ELM, FIR], COMPLETE)
+    with pytest.raises(BadRun, match="replace 3 rows with 2"):
+        write(output, "2", [OAK, ELM], report_gaps(BARE_PAGES.create(3)))
+    assert write(output, "3", [OAK, ELM, FIR], report_gaps(BARE_PAGES.create(3))) == 3
+    for doubt in (SCRIPT_PAGES.create(), BARE_PAGES.create(40)):
+        with pytest.raises(BadRun, match="replace 3 rows with 2"):
+            write(output, "2", [OAK, ELM], report_gaps(doubt))
+    assert write(output, "4", [OAK, ELM], report_gaps(BARE_PAGES.create(4))) == 2
+
+
+@pytest.mark.parametrize("gaps", [[], [PARTIAL_ROWS.create()]], ids=["no marker", "marker with gaps"])
+def test_doubts_that_an_earlier_release_did_not_record_are_not_new(gaps, tmp_path):
+    write("trees.csv", "1", [OAK, ELM, FIR], report_gaps(*gaps))
+    (marker,) = tmp_path.rglob("*.incomplete")
+    marker.write_text(f'{(tmp_path / "trees.csv").stat().st_size}\n{{"results:partial_rows:0": 1}}')
+    if not gaps:
+        marker.unlink()
+
+    assert write("trees.csv", "2", [OAK, ELM], report_gaps(*gaps, BARE_PAGES.create())) == 2
+    with pytest.raises(BadRun, match="replace 2 rows with 1"):
+        write("trees.csv", "3", [OAK], report_gaps(*gaps, SCRIPT_PAGES.create()))
 
 
 def end_pagination(page):
