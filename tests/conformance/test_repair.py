@@ -87,6 +87,18 @@ def test_crawl_that_lost_every_row_is_repaired_and_later_runs_inherit_the_select
     assert f"price uses '.cost::text' instead of '.price::text', as repaired in job {job}" in swarm("show").err
 
 
+def test_a_repaired_selector_keeps_its_baseline(swarm, site):
+    def run(layout):
+        fill(site, layout)
+        return swarm("crawl", site.url, *FIELDS, *REPAIR)
+
+    run(OLD)
+    run(OLD.replace("price", "cost"))
+    result = run(OLD.replace("price", "amount"))
+
+    assert (result.code, read_teas(result.rows)) == (0, sorted(TEAS.values()))
+
+
 def test_removed_field_is_not_repaired_and_keeps_warning(swarm, site):
     Path("teas.txt").write_text("\n".join(site.url + path for path in TEAS))
     command = ("submit", "teas.txt", "--name", site.url, *FIELDS, *REPAIR, "-o", "teas.jsonl")

@@ -7,7 +7,7 @@ baseline for the next run. A warning stays active until the rows are repaired or
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, Literal
 
 import attrs
@@ -22,7 +22,7 @@ from rendezvous.ledger.readers.job_parts import decode_warning, read_warnings
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.submit import dedupe_digest, jobs_by_id
 from swarm.model import Cid, JobId, Refusal, TaskId
-from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning
+from swarm.wire import RUN_WARNINGS, CrawlRules, FieldSeen, FieldsView, FieldView, FieldWarning, SelectorRepair
 
 if TYPE_CHECKING:
     from rendezvous.apps.crawler.policy.field_counts import FieldCount, FieldCounts
@@ -264,9 +264,19 @@ class FieldReader(RepairReader):
         }
 
     def fields_before(self, job: int, run: str, *, like: FieldCounts | None = None) -> tuple[JobId, FieldCounts] | None:
-        """Return the ID and statistics of the last good run before a job, ignoring cancelled runs.
+        """Return the ID and statistics of the last good run before a job."""
+        return next(self._iter_good_runs(job, run, like), None)
 
-        The series of a field that broke in that run ends before the break. A field whose change was accepted has no
+    def read_baseline_counts(self, run: FieldRun) -> FieldCounts:
+        """Return the statistics that a job's fields are compared with."""
+        repairs = self.list_repairs(run.id)
+        runs = [with_repairs(counts, repairs) for _, counts in self._iter_good_runs(run.n, run.run, run.counts)]
+        return with_repairs(run.counts, repairs).build_baseline(runs)
+
+    def _iter_good_runs(self, job: int, run: str, like: FieldCounts | None) -> Iterator[tuple[JobId, FieldCounts]]:
+        """Yield the ID and statistics of the good runs before a job, latest first, ignoring cancelled runs.
+
+        The series of a field that broke in a run ends before the break. A field whose change was accepted has no
         series. With ``like``, the job's own statistics, runs of another page type are ignored too.
         """
         sql = """
@@ -281,15 +291,13 @@ class FieldReader(RepairReader):
         """
         for row in self._database.rows(sql, run=run, job=job, bad=list(RUN_WARNINGS), runs=MAX_RUNS):
             counts = unpack_counts(row.counts)
-            if counts.is_comparable(like):
-                break
-        else:
-            return None
-        sql = "SELECT field FROM field_warnings WHERE job = :job AND ended = :accepted"
-        for (field,) in self._database.rows(sql, job=row.n, accepted=ACCEPTED):
-            for series in counts.series.values():
-                series.pop(field, None)
-        return row.id, counts
+            if not counts.is_comparable(like):
+                continue
+            accepted = "SELECT field FROM field_warnings WHERE job = :job AND ended = :accepted"
+            for (field,) in self._database.rows(accepted, job=row.n, accepted=ACCEPTED):
+                for series in counts.series.values():
+                    series.pop(field, None)
+            yield row.id, counts
 
     def active_warnings(self, *, now: float) -> list[tuple[JobId, FieldWarning]]:
         """Return the active warnings, with their job IDs, for jobs that have not been run again."""
@@ -325,6 +333,13 @@ class FieldReader(RepairReader):
             warnings=read_warnings(self._database, [row.n]).get(row.n, ()),
             repairs=self.list_repairs(job),
         )
+
+
+def with_repairs(counts: FieldCounts, repairs: Iterable[SelectorRepair]) -> FieldCounts:
+    """Return statistics under the repaired selectors, which find the same values as those that they replace."""
+    from rendezvous.apps.crawler.policy.repairs import apply_repairs
+
+    return msgspec.structs.replace(counts, asked=apply_repairs(counts.asked, repairs))
 
 
 def _run_key(row: Any) -> str:

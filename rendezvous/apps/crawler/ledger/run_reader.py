@@ -14,7 +14,7 @@ import msgspec
 import orjson
 
 from rendezvous.apps.crawler.ledger.crawl_reader import CrawlReader
-from rendezvous.apps.crawler.ledger.field_stats import MAX_RUNS, FieldReader
+from rendezvous.apps.crawler.ledger.field_stats import MAX_RUNS, FieldReader, FieldRun, with_repairs
 from rendezvous.apps.crawler.ledger.repairs import APPLIED
 from rendezvous.ledger.models.views import unpack
 from swarm.content.steps import is_paginated
@@ -137,10 +137,10 @@ class RunReader(CrawlReader, FieldReader):
         baseline = finished and self.find_baseline(attrs.evolve(finished, n=MAX_INT))
         return baseline is not None and baseline.id == job
 
-    def find_field_baseline(self, job: int, run: str, field: str, *, like: FieldCounts | None = None) -> FieldCounts:
+    def find_field_baseline(self, run: FieldRun, field: str) -> FieldCounts:
         """Return the counts of the last good run in which a field worked; none if its loss was accepted.
 
-        With ``like``, the job's own counts, runs of another page type are ignored.
+        Runs with another page type or selector are ignored.
         """
         from rendezvous.apps.crawler.policy.field_counts import FieldCounts
 
@@ -150,10 +150,13 @@ class RunReader(CrawlReader, FieldReader):
                     AND field IN (SELECT value FROM json_each(:fields)) AND coalesce(ended, '') != 'accepted')
             ORDER BY job DESC LIMIT :runs
         """
-        for row in self._database.rows(sql, run=run, job=job, fields=[field, *RUN_WARNINGS], runs=MAX_RUNS):
+        repairs = self.list_repairs(run.id)
+        own = with_repairs(run.counts, repairs)
+        for row in self._database.rows(sql, run=run.run, job=run.n, fields=[field, *RUN_WARNINGS], runs=MAX_RUNS):
             previous = self.field_runs([row.job])[row.job]
-            if previous.counts.is_comparable(like):
-                return FieldCounts() if field in previous.warned else previous.counts
+            counts = with_repairs(previous.counts, repairs)
+            if counts.is_comparable(own) and not own.has_other_selector(counts, field):
+                return FieldCounts() if field in previous.warned else counts
         return FieldCounts()
 
     def find_job_number(self, job: JobId) -> int | None:

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 import msgspec
 
-from rendezvous.apps.crawler.policy.fields import EMPTY, Drop, find_drop, has_vanished, trim_series, type_letter
+from rendezvous.apps.crawler.policy.fields import EMPTY, TYPES, Drop, find_drop, has_vanished, trim_series, type_letter
 from swarm.apps.crawler.extract.fields import AUTO, source_of
 from swarm.apps.crawler.links.patterns import url_pattern
+from swarm.content.steps import selectors_of
 from swarm.system.text.terminal import escape_line
 
 #: The limit per job, across all URL patterns and fields. A typical site has about 20 patterns.
@@ -96,6 +97,37 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         """Return False if another run extracts a different page type, whose fields only share their names."""
         return other is None or not other.asked or self.page_type == other.page_type
 
+    def has_other_selector(self, other: FieldCounts, name: str) -> bool:
+        """Return whether another run has a field that only shares its name, as ``text=h2`` and ``text=pre`` do."""
+        own, others = self._locate(name), other._locate(name)
+        return None not in (own, others) and own != others
+
+    def _locate(self, name: str) -> tuple[str, str | None] | None:
+        """Return a field's selector and that of its rows, or None if they are unknown."""
+        if selector := self.asked.get("detail_extract", {}).get(name):
+            return selector, None
+        if selector := selectors_of(self.asked).get(name):
+            return selector, self.page_type or self.asked.get("each")
+        return None
+
+    def build_baseline(self, runs: Sequence[FieldCounts]) -> FieldCounts:
+        """Return each field's statistics from the first of the earlier runs that has no other selector for it."""
+        baseline = FieldCounts()
+        for name in dict.fromkeys(name for run in runs for name in run.fields):
+            source = next((run for run in runs if not self.has_other_selector(run, name)), None)
+            if source is not None and name in source.fields:
+                baseline._copy_field(source, name)
+        return baseline
+
+    def _copy_field(self, source: FieldCounts, name: str) -> None:
+        self.fields[name] = source.fields[name]
+        for pattern, series in source.series.items():
+            if name in series:
+                self.series.setdefault(pattern, {})[name] = series[name]
+        for pattern, tasks in source.had.items():
+            for key in tasks.keys() & {f"{letter} {name}" for letter in TYPES}:
+                self.had.setdefault(pattern, {})[key] = tasks[key]
+
     def add(
         self,
         url: str,
@@ -147,15 +179,13 @@ class FieldCounts(msgspec.Struct, omit_defaults=True):
         """Yield (field, URL pattern, drop) for each field that went missing or changed type.
 
         Args:
-            before: the statistics of the last good run.
+            before: the result of ``build_baseline``.
             kinds: the URL patterns to check.
         """
-        selectors, previous_selectors = ({} if counts is None else counts.selectors for counts in (self, before))
         for pattern in kinds:
             previous = {} if before is None else before.series.get(pattern, {})
             for name, series in self.series.get(pattern, {}).items():
-                selector_changed = selectors.get(name) != previous_selectors.get(name)
-                drop = find_drop(previous.get(name, ""), series, is_other_selector=selector_changed)
+                drop = find_drop(previous.get(name, ""), series)
                 if drop is not None:
                     yield name, pattern, drop
 

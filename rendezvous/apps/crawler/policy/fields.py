@@ -84,20 +84,19 @@ class Drop:
     is_sure: bool
 
 
-def find_drop(before: str, now: str, *, is_other_selector: bool = False) -> Drop | None:
+def find_drop(before: str, now: str) -> Drop | None:
     """Look for a drop at the end of a series.
 
     Args:
-        before: the series of the last good run, or an empty string.
+        before: the series of the last good run with the same selector, or an empty string.
         now: the series of the current run.
-        is_other_selector: the selector has changed since the last good run, so the type may differ.
     """
     combined = before + now
     if not combined or combined.count(combined[0]) == len(combined):  # the common case: all pages are alike
         return None
     window = _find_sparse_window(before, now)
     if window is None:  # the field is present, so check whether its type changed
-        before, now = "" if is_other_selector else before.replace(EMPTY, ""), now.replace(EMPTY, "")
+        before, now = before.replace(EMPTY, ""), now.replace(EMPTY, "")
         dominant = _most_common(before or now[: -WINDOW_SIZES[0]] or now)
         if (before + now).count(dominant) == len(before + now):
             return None

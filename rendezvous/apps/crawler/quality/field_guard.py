@@ -112,8 +112,8 @@ class FieldGuard:
         self._wakeup: Final = asyncio.Event()
         #: The last event checked. It runs ahead of the saved position while there is nothing to save.
         self._position = 0
-        #: The statistics of each job's last good run, by job number.
-        self._baselines: Final[LRUCache[int, FieldCounts | None]] = LRUCache(MAX_CACHED_BASELINES)
+        #: The statistics that each job is compared with, by job number.
+        self._baselines: Final[LRUCache[int, FieldCounts]] = LRUCache(MAX_CACHED_BASELINES)
         self._earlier_runs: Final = Baselines(ledger, store)
         self._reviewer: Final = RunReviewer(ledger, store, self.wait_until_checked, self._earlier_runs)
         self._repairer: Final = Repairer(ledger, store, self._reviewer.review, self._earlier_runs)
@@ -234,23 +234,18 @@ class FieldGuard:
             sample = [task for task in tasks if task in chosen]
         return await self._ledger.read(lambda reader: FieldReader(reader).done_pages(sample))
 
-    async def _load_baseline(self, run: FieldRun) -> FieldCounts | None:
-        """Return the statistics of the last good run. They cannot change during this run, so they are cached."""
+    async def _load_baseline(self, run: FieldRun) -> FieldCounts:
+        """Return the statistics of the earlier runs. They cannot change during this run, so they are cached."""
         if run.n not in self._baselines:
-            previous = await self._ledger.read(
-                lambda reader: FieldReader(reader).fields_before(run.n, run.run, like=run.counts)
-            )
-            if previous is not None:
-                await self._earlier_runs.discard_outdated_series(previous[1])
-            self._baselines[run.n] = None if previous is None else previous[1]
+            baseline = await self._ledger.read(lambda reader: FieldReader(reader).read_baseline_counts(run))
+            if baseline.had:
+                await self._earlier_runs.discard_outdated_series(baseline)
+            self._baselines[run.n] = baseline
         return self._baselines[run.n]
 
-    async def _confirm_drop(
-        self, run: FieldRun, name: str, kind: str, drop: Drop, baseline: FieldCounts | None
-    ) -> bool:
+    async def _confirm_drop(self, run: FieldRun, name: str, kind: str, drop: Drop, baseline: FieldCounts) -> bool:
         """Return whether a drop is already certain. Start a recheck if that could settle it."""
-        has_baseline = baseline is not None and baseline.has_series(name, kind)
-        if has_baseline or run.is_cancelled or not self._rechecks.is_possible():
+        if baseline.has_series(name, kind) or run.is_cancelled or not self._rechecks.is_possible():
             return drop.is_sure
         if not run.counts.wants_recheck(name) or await self._rechecks.begin(run, name, kind, drop.letter):
             return False
@@ -386,7 +381,7 @@ def _count_pages(
 
 
 def _find_drops(
-    kinds: dict[int, set[str]], runs: dict[int, FieldRun], baselines: dict[int, FieldCounts | None]
+    kinds: dict[int, set[str]], runs: dict[int, FieldRun], baselines: dict[int, FieldCounts]
 ) -> list[tuple[int, str, str, Drop]]:
     """Return (job, field, URL pattern, drop) for each suspected drop, using the pattern with the most evidence."""
     drops: dict[tuple[int, str], tuple[int, str, str, Drop]] = {}

@@ -109,9 +109,7 @@ class RunReviewer:
         return await self._ledger.read(lambda reader: RunReader(reader).find_baseline(job))
 
     async def _find_field_baseline(self, run: FieldRun, field: str) -> FieldCounts:
-        return await self._ledger.read(
-            lambda reader: RunReader(reader).find_field_baseline(run.n, run.run, field, like=run.counts)
-        )
+        return await self._ledger.read(lambda reader: RunReader(reader).find_field_baseline(run, field))
 
     async def _judge(self, job: FinishedJob, fields: FieldRun) -> None:
         repairs = await self._ledger.read(lambda reader: RepairReader(reader).list_repairs(job.id))

@@ -58,7 +58,7 @@ def test_bad_run_is_not_a_baseline_until_accepted(world: World) -> None:
     assert last is not None
 
     assert RunReader(reader).find_baseline(last) == RunReader(reader).find_finished_job(jobs[0])
-    assert RunReader(reader).find_field_baseline(3, "weekly", "price") == FieldCounts()
+    assert RunReader(reader).find_field_baseline(FieldReader(reader).field_runs([3])[3], "price") == FieldCounts()
     assert world.apply(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="repaired")) == 0
     world.apply(EndWarnings(owner=None, job=jobs[1], fields=(ROWS_LOST,), how="accepted"))
     assert RunReader(reader).find_baseline(last) == RunReader(reader).find_finished_job(jobs[1])

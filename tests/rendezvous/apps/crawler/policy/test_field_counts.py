@@ -140,12 +140,13 @@ def test_field_without_baseline_is_treated_as_first_run() -> None:
 
 def test_changed_selector_may_change_type() -> None:
     baseline = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={PATTERN: {"price": "n" * 50}})
+    baseline.add("https://shop.example/p/1", ["price"], [{"price": 1}])
     current = FieldCounts(asked={"extract": {"price": ".old::text"}}, series={PATTERN: {"price": "t" * 50}})
 
-    ((_, _, drop),) = current.drops(baseline, [PATTERN])
+    ((_, _, drop),) = current.drops(current.build_baseline([baseline]), [PATTERN])
     assert (drop.letter, drop.new_letter) == ("n", "t")
     current.asked = {"extract": {"price": ".new::text"}}
-    assert [*current.drops(baseline, [PATTERN])] == []
+    assert [*current.drops(current.build_baseline([baseline]), [PATTERN])] == []
 
 
 def test_has_series_requires_a_page() -> None:

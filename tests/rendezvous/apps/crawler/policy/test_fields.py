@@ -150,8 +150,8 @@ def test_drop_is_detected_at_each_window_size(pages: int) -> None:
     assert (drop.found, drop.pages) == (pages // 2, pages)
 
 
-def test_changed_selector_is_compared_within_run() -> None:
-    drop = find_drop("u" * 50, "t" * 60 + "n" * 20, is_other_selector=True)
+def test_type_is_compared_within_first_run() -> None:
+    drop = find_drop("", "t" * 60 + "n" * 20)
     assert drop is not None
     assert (drop.letter, drop.new_letter, drop.is_sure) == ("t", "n", False)
 
@@ -183,7 +183,7 @@ def test_baseline_excludes_broken_pages() -> None:
 
 def test_short_gap_is_not_a_drop() -> None:
     assert find_drop("", "") is None
-    assert find_drop("n" * 50, "-" * 5, is_other_selector=True) is None
+    assert find_drop("n" * 50, "-" * 5) is None
     assert find_drop("n" * 100, "-" * 9) is None
     assert find_drop("", "n" * 50 + "-" * 5) is None
 

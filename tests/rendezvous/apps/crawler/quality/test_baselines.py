@@ -135,3 +135,26 @@ async def test_fields_are_compared_with_the_last_run_of_the_same_page_type(tmp_p
 
     assert [view.get("before") for view in views] == [None, None, jobs[0]]
     assert [[warning["field"] for warning in view.get("warnings", [])] for view in views] == [[], [], ["title"]]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("pages", [4, 30])
+@pytest.mark.parametrize("other", [{"extract": {"text": "pre text:", "url": "a::text"}}, {"each": "aside"}])
+async def test_a_field_is_compared_with_the_last_run_of_the_same_selector(
+    tmp_path: Path, pages: int, other: dict[str, Any]
+) -> None:
+    urls = URLS[:pages]
+    headings = {"extract": {"text": "h2 text:", "url": "a::text"}}
+    runs = [(headings, "Tea"), (headings | other, None), (headings | other, None), (headings, None)]
+    warned = []
+    async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as api:
+        worker = await api.trusted_worker("alice")
+        for spec, text in runs:
+            tasks = [{"kind": KIND, "urls": [url], "spec": spec} for url in urls]
+            job = (await api.operator.post("/v1/tasks", {"tasks": tasks, "crawl": {"start": urls}})).data["job"]
+            grants = (await worker.poll(want=100, free=100, hello=build_hello(CURRENT)))["grants"]
+            await complete(api, worker, grants, CURRENT, lambda url, text=text: {"text": text, "url": url})
+            view = (await api.operator.get(f"/v1/jobs/{job}/fields")).data
+            warned.append([warning["field"] for warning in view.get("warnings", [])])
+
+    assert warned == [[], [], [], ["text"]]

@@ -164,7 +164,7 @@ async def test_type_change_raises_warning(tmp_path: Path) -> None:
         assert "a number, such as € 12.50" in warning["message"]
 
 
-async def test_changed_selector_warns_only_if_field_is_missing(tmp_path: Path) -> None:
+async def test_changed_selector_has_no_baseline(tmp_path: Path) -> None:
     async with running_api(tmp_path, host_rate=0.0, newcomer_budget=0) as harness:
         alice, carol = await harness.trusted_worker("alice"), await harness.requester("carol")
         first = await _submit(carol, 60)
@@ -172,7 +172,7 @@ async def test_changed_selector_warns_only_if_field_is_missing(tmp_path: Path) -
         await _fields(carol, first)
         second = await _submit(carol, 60, spec={"extract": {"title": "h1", "price": ".price::attr(title)"}})
         await _complete_pages(harness, alice, 30, [{"title": None, "price": "twelve and a half"}])
-        assert [warning["field"] for warning in (await _fields(carol, second))["warnings"]] == ["title"]
+        assert "warnings" not in await _fields(carol, second)
 
 
 async def test_missing_required_field_raises_warning(tmp_path: Path) -> None:
