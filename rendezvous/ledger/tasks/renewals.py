@@ -49,7 +49,10 @@ def renew_lease(tx: Transaction, row: TaskRow) -> float:
 def compute_usual_end(tx: Transaction, row: TaskRow) -> float:
     """Return the end of a live lease, without the time for which it waits for an absent worker."""
     until = row.lease_until or tx.now
-    return until if row.requirements.away_s is None else min(until, _compute_lease_end(tx, row))
+    if row.requirements.away_s is None:
+        return until
+    # After the root has stalled, a lease can outlast the longest hold.
+    return min(until, max(tx.now, _compute_lease_end(tx, row)))
 
 
 def _compute_lease_end(tx: Transaction, row: TaskRow, *, away_s: float | None = None) -> float:

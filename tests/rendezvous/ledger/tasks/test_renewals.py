@@ -239,6 +239,14 @@ def test_call_with_a_checkpoint_cannot_be_held_for_ever(world):
     assert MAX_ABSENCES <= renewals < MAX_CHECKPOINT_HOLD_S / AWAY_S
 
 
+def test_lease_is_not_negative_after_a_stall_beyond_the_longest_hold(world):
+    lease = start_call(world, **CHECKPOINT)
+    renew(world, lease)
+    world.now += MAX_CHECKPOINT_HOLD_S + DAY_S
+    world.apply(Rearm())
+    assert renew(world, lease) == 0
+
+
 def test_worker_that_restarts_without_its_checkpoint_loses_the_call(world):
     lease = start_call(world, **CHECKPOINT)
     renew(world, lease)
