@@ -69,9 +69,9 @@ def build_environment(home: Path, source: Path, root: Root | None) -> dict[str, 
     return environment
 
 
-def allow_code(root: Root) -> None:
+def allow_code(root: Root, *options: str, name: str = "operator") -> None:
     """Let the operator's key send code."""
-    process = root.scene.start("allow", ["swarm-root", "code", "allow", "operator", "--data", str(root.data)])
+    process = root.scene.start("allow", ["swarm-root", "code", "allow", name, "--data", str(root.data), *options])
     assert process.wait(TEST_TIMEOUT_S) == 0, root.scene.tails()
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import ChildProcess, Root, Scene, Worker, until
-from tests.upgrade import code_program, pool_program
+from tests.upgrade import code_program, pool_program, releases
 from tests.upgrade.store_crawls import delete_machine_files
 
 PROGRAM: Final = "pool_program.py"
@@ -56,7 +56,7 @@ def _kill_when_stalled(root: Root, worker: Worker, program: ChildProcess, *, com
     worker.kill()
 
 
-def _move_data(root: Root, worker: Worker, home: Path) -> None:
+def move_data(root: Root, worker: Worker, home: Path) -> None:
     root.process.stop()
     for name in ("settings.json", "options.json"):  # these have the program's path
         (worker.data / name).unlink(missing_ok=True)
@@ -83,7 +83,7 @@ def record(code: Path, home: Path, *root_options: str) -> None:
         caller = _start_program(root, program, "interrupted")
         total = len(pool_program.TEXTS)
         _kill_when_stalled(root, worker, caller, completed=pool_program.CALLS_BEFORE_STALL, total=total)
-        _move_data(root, worker, home)
+        move_data(root, worker, home)
 
 
 def record_sent_code(code: Path, home: Path, *root_options: str) -> None:
@@ -98,11 +98,10 @@ def record_sent_code(code: Path, home: Path, *root_options: str) -> None:
         worker = scene.worker(root, *options, name="alice", env=_ENVIRONMENT)
         assert _start_program(root, program, "arrays").wait(TEST_TIMEOUT_S) == 0, scene.tails()
 
-        allow = ["swarm-root", "code", "allow", find_job(root, "arrays")["owner"], "--data", str(root.data)]
-        assert scene.start("allow", [*allow, *root_options]).wait(TEST_TIMEOUT_S) == 0, scene.tails()
+        releases.allow_code(root, *root_options, name=find_job(root, "arrays")["owner"])
         _record_finished_job(root, program)
 
         caller = _start_program(root, program, "interrupted", granted)
         total = len(code_program.TEAS)
         _kill_when_stalled(root, worker, caller, completed=code_program.CALLS_BEFORE_STALL, total=total)
-        _move_data(root, worker, home)
+        move_data(root, worker, home)

@@ -27,7 +27,7 @@ def _git(*arguments: str) -> str:
 
 
 def _read_page(name: str) -> str:
-    return _git("show", f"{COMMITS['0.7.0']}:docs/reference/{name}.md")
+    return _git("show", f"{COMMITS['0.8.0']}:docs/reference/{name}.md")
 
 
 def _split_sections(name: str, heading: str) -> Iterator[tuple[str, str]]:
@@ -62,7 +62,7 @@ def _list_python_names() -> Iterator[Entry]:
             yield "parameters", name, [argument.arg for argument in (*arguments.args, *arguments.kwonlyargs)]
     yield "python", "swarm.errors", re.findall(r"(?m)^\| `(\w+)` \|", _read_page("python"))
     pattern = r"^ *from swarm[a-z_.]* import "
-    imports = _git("grep", "-hE", pattern, COMMITS["0.7.0"], "README.md", "docs", ":!docs/reference/releases.md")
+    imports = _git("grep", "-hE", pattern, COMMITS["0.8.0"], "README.md", "docs")
     for module, names in sorted(set(re.findall(r"from (\S+) import ([\w, ]+)", imports))):
         yield "python", module, re.findall(r"\w+", names)
     for name in _IN_PROSE:

@@ -1,4 +1,4 @@
-"""Each name, flag and route in the user docs of 0.7.0 exists, or the changelog has an entry for it."""
+"""Each name, flag and route in the user docs of 0.8.0 exists, or the changelog has an entry for it."""
 
 import inspect
 import re
