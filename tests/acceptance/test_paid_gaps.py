@@ -14,7 +14,6 @@ from harness.scene import PROJECT, Scene
 
 pytestmark = pytest.mark.slow
 
-#: Calls with a gap sleep, so that a pool has many seconds in which to withdraw the others.
 CALLS = 40
 PROGRAM = """
 import collections, contextlib, os, tempfile, time
@@ -34,7 +33,6 @@ if __name__ == "__main__":
 """
 MISSES_FILE = """
 def f(n):
-    time.sleep(1)
     return os.path.exists("rates.json")
 """
 MISSES_PACKAGE = """
@@ -42,8 +40,13 @@ def f(n):
     try:
         return __import__("the" + "me").VERSION
     except ImportError:
-        time.sleep(1)
+        return None
 """
+FAILS_FIRST = MISSES_PACKAGE.replace("    try:", "    if not n:\n        raise ValueError\n    try:")
+#: Its calls with a gap sleep, so that a pool has many seconds in which to withdraw the others.
+MISSES_PACKAGE_LATER = MISSES_PACKAGE.replace("    try:", "    if not n:\n        return ''\n    try:").replace(
+    "return None", "time.sleep(1)"
+)
 LOSES_OUTPUT = """
 def f(n):
     with contextlib.suppress(OSError), open(f"{n}.txt", "w") as file:
@@ -94,12 +97,71 @@ def run_job(paid_swarm, tmp_path):
 def test_a_function_that_keeps_missing_a_file_is_not_paid_for_its_waiting_calls(run_job, pool):
     outcomes, statuses = run_job(pool, MISSES_FILE)
     assert outcomes == str({"GapError": CALLS})
-    assert 3 <= statuses["completed"] < CALLS / 2
+    assert statuses == {"completed": 3}
 
 
 @each_pool
-def test_waiting_calls_are_paid_once_if_a_package_is_added(run_job, pool):
-    outcomes, statuses = run_job(pool, MISSES_PACKAGE)
+def test_a_package_that_the_first_call_misses_costs_one_reward(run_job, pool):
+    assert run_job(pool, MISSES_PACKAGE, 20) == (str({"str": 20}), {"completed": 21})
+
+
+@each_pool
+def test_a_package_that_the_first_chunk_misses_costs_one_reward(run_job, pool):
+    assert run_job(pool, MISSES_PACKAGE, 0, mapped=20) == ("{}", {"completed": 11})
+
+
+def test_the_second_call_runs_alone_if_the_first_fails(run_job):
+    assert run_job("Pool", FAILS_FIRST, 20) == (str({"ValueError": 1, "str": 19}), {"failed": 1, "completed": 20})
+
+
+OUTLASTS_TRIAL = """
+import time, swarm
+
+def f(n):
+    time.sleep(0 if n else 3600)
+    return n
+
+if __name__ == "__main__":
+    from swarm.apps.functions.pool import trials
+    trials.MAX_RUNNING_CHECKS = 1
+    with swarm.Pool(reward="{reward}wei", settle="channel") as pool:
+        first, *others = [pool.submit(f, n) for n in range(4)]
+        print([future.result() for future in others], first.done())
+        first.cancel()
+"""
+DETACHES = """
+import time, swarm
+
+def f(n):
+    time.sleep(3600)
+
+if __name__ == "__main__":
+    pool = swarm.Pool(reward="{reward}wei", settle="channel")
+    futures = [pool.submit(f, n) for n in range(5)]
+    futures[0].id
+    print(pool.detach())
+"""
+
+
+def test_the_other_calls_start_while_a_long_first_call_runs(paid_swarm, tmp_path):
+    root, index = paid_swarm
+    variables = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "PYTHONPATH": str(PROJECT), **index.environment}
+    with Caller(tmp_path, variables) as caller:
+        done = caller.run(sys.executable, "job.py", files={"job.py": OUTLASTS_TRIAL.format(reward=REWARD)})
+    assert done.stdout == "[1, 2, 3] False\n", done.stderr
+
+
+def test_detaching_does_not_wait_for_the_first_call(paid_swarm, tmp_path):
+    root, index = paid_swarm
+    variables = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "PYTHONPATH": str(PROJECT), **index.environment}
+    with Caller(tmp_path, variables) as caller:
+        job = caller.run(sys.executable, "job.py", files={"job.py": DETACHES.format(reward=REWARD)}).stdout.strip()
+    assert root.api.call("POST", f"/v1/jobs/{job}/cancel").ok()["changed"] == 5
+
+
+@each_pool
+def test_waiting_calls_are_paid_once_if_a_later_call_adds_a_package(run_job, pool):
+    outcomes, statuses = run_job(pool, MISSES_PACKAGE_LATER)
     assert outcomes == str({"str": CALLS})
     assert CALLS < statuses["completed"] < 1.5 * CALLS
 

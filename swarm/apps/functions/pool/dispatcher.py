@@ -24,6 +24,7 @@ from swarm.apps.functions.pool.futures import CallFuture, assign_id, fail, force
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.routes import Route
 from swarm.apps.functions.pool.swarms import Session, SharedSwarm
+from swarm.apps.functions.pool.trials import Trials
 from swarm.apps.functions.pool.uploads import Blocks
 from swarm.client.results import Result
 from swarm.content.calls import NUMBER_KEY
@@ -91,6 +92,7 @@ class Dispatcher:
         #: The unsent calls that no worker could run, and the time at which they are next tried.
         self._postponed: Final[list[PendingCall]] = []
         self._retry_at = 0.0
+        self._trials: Final = Trials(is_ordered=swarm.max_processes == 1)
         #: The size of the arguments that the root has not received, including those that are being sent.
         self._unsent_bytes = 0
         #: The calls that count as running, and those that will (see ``SharedSwarm.protected_calls``).
@@ -194,6 +196,7 @@ class Dispatcher:
         """
         with self._changed:
             self._is_detaching = True
+            self._trials.disable()
         self.close()
         for backlog in self._list_backlogs():
             backlog.detach()
@@ -343,13 +346,14 @@ class Dispatcher:
                 self._cancelled.append(self._pending[number])
                 self._changed.notify_all()
 
-    def _forget(self, call: PendingCall) -> None:
+    def _forget(self, call: PendingCall, result: Result | None = None) -> None:
         with self._changed:
+            self._trials.finish(call, result)
             if self._pending.get(call.number) is call:  # a group's first call may have another task by now
                 del self._pending[call.number]
                 self._protected.discard(call.number)
             self._protect_oldest()
-            if self._is_finished():
+            if self._trials.has_changed or self._is_finished():
                 self._changed.notify_all()
 
     def _protect_oldest(self) -> None:
@@ -392,7 +396,7 @@ class Dispatcher:
             self._forget(call)
 
     def _send_batch(self, session: Session) -> None:
-        batch = [call for call in self._take_batch() if self._route(session, call)]
+        batch = [call for call in self._take_batch() if self._route(session, call) and self._admit(call)]
         size_bytes = sum(map(_measure, batch))
         for call in batch:
             if call.route.is_stopped and not call.future.done():
@@ -417,6 +421,17 @@ class Dispatcher:
             self._reject([call], exc)
         return True
 
+    def _admit(self, call: PendingCall) -> bool:
+        """Return whether a call may be sent now, or must wait for the trial of a paid function."""
+        if not call.route.is_paid or call.draft is None or call.future.done():
+            return True
+        with self._changed:
+            if not self._trials.admit(call):
+                return False
+        if call.route.is_outdated:  # a drop-in has chosen it before the trial added a package
+            call.route = call.draft.route = call.route.refresh()
+        return True
+
     def _wait_for_work(self) -> bool:
         """Wait until there is something to send. Return False if there never will be."""
         with self._changed:
@@ -425,10 +440,13 @@ class Dispatcher:
                 self._retry_at = time.monotonic() + CHECK_INTERVAL_S
                 self._unsent.extendleft(reversed(self._postponed))
                 self._postponed.clear()
+            if self._trials.has_changed:
+                self._unsent.extendleft(reversed(self._trials.take_held()))
             return not (self._is_stopping or self._is_finished())
 
     def _has_work(self) -> bool:
-        return bool(self._unsent or self._cancelled or self._is_stopping or self._is_finished())
+        has_calls = bool(self._unsent or self._cancelled or self._trials.has_changed)
+        return has_calls or self._is_stopping or self._is_finished()
 
     def _is_finished(self) -> bool:
         if self._backlogs:
@@ -534,7 +552,7 @@ class Dispatcher:
             else:
                 call.deliver(call, result)
             if not call.future.cancelled():
-                self._forget(call)
+                self._forget(call, result)
         if result.task != call.withdrawn and route.is_paid and (route.is_stopped or route.is_outdated):
             self._withdraw_useless(session)  # short calls could cost much until the next check
 
@@ -549,6 +567,15 @@ class Dispatcher:
         if tasks:
             session.run.client._cancel_waiting_tasks(tasks)
 
+    def _check_trials(self, session: Session) -> None:
+        with self._changed:
+            tasks = self._trials.list_tasks()
+        running = {task for task in tasks if session.run.client.task(task).status == Status.ACTIVE}
+        with self._changed:
+            self._trials.check(running)
+            if self._trials.has_changed:
+                self._changed.notify_all()
+
     def _watch(self, session: Session) -> None:
         while True:
             self._threads.stopped.sleep(CHECK_INTERVAL_S)
@@ -559,6 +586,7 @@ class Dispatcher:
             if session.router is not None:
                 session.router.withdraw_stranded(self._list_pending())
             self._withdraw_useless(session)
+            self._check_trials(session)
             if session.watcher.check(self._list_pending()):
                 for result in session.run.client.results(session.run.job):
                     self._deliver(session, result)
