@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import os
 import stat
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -59,9 +59,11 @@ class _Layout:
     kept: dict[Cid, bytes] = attrs.field(factory=dict)
 
 
-def upload_input(connection: Connection, job: JobId, source: Path | bytes) -> ContentRef:
-    """Upload an input. See ``Client.upload_input``."""
-    with _open_source(source) as opened:
+def upload_input(
+    connection: Connection, job: JobId, source: Path | bytes, members: Container[str] | None = None
+) -> ContentRef:
+    """Upload an input. See ``Client.upload_input``, and ``TreeArchive`` for ``members``."""
+    with _open_source(source, members) as opened:
         _check_size(opened.name, opened.size_bytes)
         layout = _scan(opened)
         if layout.size_bytes != opened.size_bytes or (opened.has_changed and opened.has_changed()):
@@ -70,13 +72,13 @@ def upload_input(connection: Connection, job: JobId, source: Path | bytes) -> Co
 
 
 @contextlib.contextmanager
-def _open_source(source: Path | bytes) -> Iterator[_Source]:
+def _open_source(source: Path | bytes, members: Container[str] | None) -> Iterator[_Source]:
     if isinstance(source, bytes):
         yield _Source("the value", len(source), lambda offset, size_bytes: source[offset : offset + size_bytes])
         return
     before = os.stat(source)
     if stat.S_ISDIR(before.st_mode):
-        archive = TreeArchive(source)
+        archive = TreeArchive(source, members)
         yield _Source(str(source), archive.size_bytes, archive.read, archive.has_changed)
         return
     if not stat.S_ISREG(before.st_mode):

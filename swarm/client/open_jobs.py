@@ -6,7 +6,7 @@ import contextlib
 import functools
 import uuid
 from base64 import b64encode
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Container, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
@@ -111,6 +111,12 @@ class OpenJobCalls:
         from swarm.client.inputs import upload_input
 
         return upload_input(self._connection, job, source)
+
+    def _upload_directory(self, job: JobId, directory: Path, members: Container[str]) -> ContentRef:
+        """Upload the files and directories that have these paths within a directory."""
+        from swarm.client.inputs import upload_input
+
+        return upload_input(self._connection, job, directory, members)
 
     def _reuse_blocks(self, job: JobId, root: Cid, sizes: Mapping[Cid, int]) -> list[Cid]:
         """Begin an input whose leaves have these sizes, and return those that you have not uploaded before."""

@@ -18,8 +18,9 @@ import os
 import re
 import reprlib
 import sys
+import zlib
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Iterable, Iterator, MappingView
+from collections.abc import Callable, Collection, Iterable, Iterator, MappingView
 from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -59,6 +60,10 @@ _HINTS: Final = {
     ),
 }
 
+#: Every call repeats the checksums of a directory's hidden files, so this replaces more than ``_MAX_HIDDEN`` of them.
+ANY_HIDDEN: Final = (-1,)
+_MAX_HIDDEN: Final = 200
+
 FileName = Annotated[str, Meta(max_length=255, pattern=r"\A(?!\.\.?\Z)[^/\x00]+\Z")]
 
 
@@ -70,11 +75,18 @@ class InputFile(msgspec.Struct, frozen=True, omit_defaults=True):
     #: The file's name, without directories.
     name: FileName
     is_directory: bool = False
+    #: The ``hash_hidden`` of the paths within it that were not sent. A call that looks for such a path has a gap.
+    hidden: Annotated[tuple[int, ...], Meta(max_length=_MAX_HIDDEN)] = ()
 
     @classmethod
-    def for_path(cls, ref: ContentRef, path: Path) -> InputFile:
+    def for_path(cls, ref: ContentRef, path: Path, hidden: Collection[str] = ()) -> InputFile:
         """Return the handle of an uploaded file or directory."""
-        return cls(ref.cid, ref.size_bytes, name_file(path), path.is_dir())
+        checksums = tuple(map(hash_hidden, hidden)) if len(hidden) <= _MAX_HIDDEN else ANY_HIDDEN
+        return cls(ref.cid, ref.size_bytes, name_file(path), path.is_dir(), checksums)
+
+
+def hash_hidden(relative_path: str) -> int:
+    return zlib.crc32(os.fsencode(relative_path))
 
 
 def name_file(path: Path) -> str:

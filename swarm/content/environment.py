@@ -108,6 +108,8 @@ class Kind(enum.StrEnum):
     ATTRIBUTES = "attributes"
     #: The name of a file or a directory that ``tempfile`` has created during this task, and that is gone again.
     REMOVED = "removed"
+    #: A path that ``Pool.put`` has left out of a directory, and that a call has looked for.
+    HIDDEN = "hidden"
     #: Only the supervisor reports the rest. This is a directory without files that a call has left on the worker.
     DIRECTORY = "directory"
     #: The reason why the record is incomplete.
@@ -135,7 +137,9 @@ class Kind(enum.StrEnum):
 
 
 #: These are gaps whatever the caller's machine has, unless the call ran in place.
-CERTAIN_KINDS: Final = frozenset({Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.FINALIZER, Kind.READ_ONLY, Kind.WRITTEN})
+CERTAIN_KINDS: Final = frozenset(
+    {Kind.ACCOUNT, Kind.ATTRIBUTES, Kind.FINALIZER, Kind.HIDDEN, Kind.READ_ONLY, Kind.WRITTEN}
+)
 
 #: A kind and a name. Later releases may add kinds.
 Observation = tuple[Annotated[str, Meta(max_length=16)], Annotated[str, Meta(max_length=MAX_NAME_CHARS)]]

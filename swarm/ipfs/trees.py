@@ -14,7 +14,7 @@ import bisect
 import os
 import stat
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
@@ -43,18 +43,22 @@ class Member(NamedTuple):
 class TreeArchive:
     """The archive of a directory. It is never stored: any part of it is read from the files on demand.
 
+    Args:
+        selected: The relative paths of its members. By default, it has everything below the directory.
+
     Raises:
         UnsupportedValue: The tree has a special file, a broken or circular link, or exceeds a limit.
         OSError: A directory cannot be listed.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, selected: Container[str] | None = None) -> None:
         self._top = os.fsencode(directory)
+        self._selected = selected
         self._members: list[Member] = []
         #: The offset of each member's header, and lastly that of the end marker.
         self._offsets = [0]
         self._digest = 0
-        for member, modified_ns in _walk(self._top, b"", ()):
+        for member, modified_ns in _walk(self._top, b"", (), self._selected):
             if len(self._members) == MAX_MEMBERS:
                 message = f"{directory} has more than {MAX_MEMBERS:,} files and directories"
                 raise UnsupportedValue(message, hint="split it, or pack it into one file")
@@ -76,7 +80,7 @@ class TreeArchive:
     def has_changed(self) -> bool:
         """Return whether a member was added, removed or modified since the tree was listed."""
         digest = 0
-        for member, modified_ns in _walk(self._top, b"", ()):
+        for member, modified_ns in _walk(self._top, b"", (), self._selected):
             digest = hash((digest, member, modified_ns))
         return digest != self._digest
 
@@ -92,7 +96,9 @@ class TreeArchive:
                 file.readinto(target)
 
 
-def _walk(top: bytes, directory: bytes, parents: tuple[tuple[int, int], ...]) -> Iterator[tuple[Member, int]]:
+def _walk(
+    top: bytes, directory: bytes, parents: tuple[tuple[int, int], ...], selected: Container[str] | None
+) -> Iterator[tuple[Member, int]]:
     """Yield the members below a directory with their modification times, sorted by name and parents first."""
     location = os.path.join(top, directory)
     status = os.stat(location)
@@ -101,10 +107,12 @@ def _walk(top: bytes, directory: bytes, parents: tuple[tuple[int, int], ...]) ->
         raise UnsupportedValue(f"{_show(location)} links to a directory that contains it", hint="remove the link")
     for name in sorted(os.listdir(location)):
         path = os.path.join(directory, name)
+        if selected is not None and os.fsdecode(path) not in selected:
+            continue
         status = _stat_member(top, path)
         if stat.S_ISDIR(status.st_mode):
             yield Member(path, is_directory=True), 0
-            yield from _walk(top, path, (*parents, identity))
+            yield from _walk(top, path, (*parents, identity), selected)
         else:
             is_executable = bool(status.st_mode & stat.S_IXUSR)
             yield Member(path, False, status.st_size, is_executable), status.st_mtime_ns

@@ -150,10 +150,11 @@ class Job:
             return msgspec.structs.replace(source, local_path=bytes(local_path))
         if path not in self._common and os.path.isfile(path) and os.path.getsize(path) <= _MAX_INLINE_BYTES:
             return msgspec.structs.replace(source, content=Path(path).read_bytes())
-        uploads.append(self._common.get(path) or self._upload(path))
+        upload, members = self._common.get(path) or self._upload(path)
+        uploads.append(upload)
         source = msgspec.structs.replace(source, content=len(uploads) - 1)
-        if os.path.isdir(path) and not source.is_shared:
-            stamps = self._client.upload_input(self.id, encode_stamps(Path(path)))
+        if upload.is_directory and not source.is_shared:
+            stamps = self._client.upload_input(self.id, encode_stamps(Path(path), members))
             uploads.append(InputFile(stamps.cid, stamps.size_bytes, "stamps"))
             source = msgspec.structs.replace(source, stamps=len(uploads) - 1)
         return source
@@ -168,8 +169,13 @@ class Job:
                 one.chmod(one.stat().st_mode & ~_WRITABLE)
         return self._copies[path]
 
-    def _upload(self, path: str) -> InputFile:
-        return InputFile.for_path(self._client.upload_input(self.id, Path(path)), Path(path))
+    def _upload(self, name: str) -> tuple[InputFile, set[str]]:
+        """Upload a file or a directory, and return it with the paths within it that were sent."""
+        path = Path(name)
+        if not path.is_dir():
+            return InputFile.for_path(self._client.upload_input(self.id, path), path), set()
+        members = self._plan.select_members(name)
+        return InputFile.for_path(self._client._upload_directory(self.id, path, members), path), members
 
     def _send_programs(self) -> Route:
         if not self._client.kind_support(CODE_KIND).may_send_code:

@@ -21,14 +21,17 @@ from swarm.apps.each.running import SHELL, Command, Source, check_hidden
 from swarm.apps.each.templates import VARIABLES, Template, expand
 from swarm.apps.functions.code.conda import find_program_environment
 from swarm.apps.functions.code.installed import Installed
-from swarm.apps.functions.privacy.files import check_file, refuse_secret_files
+from swarm.apps.functions.privacy.directories import SentDirectory
+from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import list_secrets
+from swarm.apps.functions.privacy.names import is_secret_path
 from swarm.apps.functions.privacy.search import search_data
 from swarm.apps.functions.privacy.variables import is_terminal_variable
 from swarm.apps.functions.programs import read_script
 from swarm.content.environment import CHECKPOINT_VARIABLE, MACHINE_VARIABLES
 from swarm.content.layout import find_root
 from swarm.errors import ConfigurationError, GapError
+from swarm.system.text.counts import format_list
 from swarm.system.text.shell import quote
 
 #: Each machine has its own.
@@ -39,6 +42,9 @@ _LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
 _LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _PATH: Final = re.compile(r"[\w./+-]+")
+#: Git, Jupyter and macOS leave these among ordinary data. A command misses one only if it names it.
+_BOOKKEEPING: Final = re.compile(r"\.(gitattributes|gitignore|gitkeep|keep|ipynb_checkpoints|localized|_.+)")
+_MAX_LISTED: Final = 20
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
 
@@ -87,6 +93,7 @@ class Plan:
         self._prefix: Final = "exec " if is_single else ""
         scripts = _join_scripts(template.text, [*self._read, *own])
         names = {*_NAME.findall(scripts), *self.programs}
+        self._names: Final = names
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
         self.variables: Final = {name: _read_variable(name) for name in variables}
         self._search_path: Final = self.installed.list_programs() if self.installed and not is_local else ()
@@ -228,12 +235,34 @@ class Plan:
                 hint = f"to send it, add --env {name}\n{_ACCEPT_HINT}"
                 raise GapError(f"the command reads the variable {name}, which is not sent", hint=hint)
 
+    def select_members(self, directory: str) -> set[str]:
+        """Return the paths within a directory that are sent.
+
+        Raises:
+            ConfigurationError: A command could miss one of the others.
+        """
+        sent = SentDirectory(Path(directory), self._read)
+        sent.check_visible(
+            link_hint="to send a link's target, name the link with --read",
+            file_hint="move them out of it; to send one, use --read FILE",
+        )
+        # Nothing observes a command, so it may look for any hidden file.
+        missed = [os.path.join(directory, one) for one in sent.list_hidden() if self._may_need(os.path.basename(one))]
+        if missed and not self.accepts_gaps:
+            remedy = "move them out of it"
+            if not any(map(is_secret_path, missed)):
+                remedy = f"to let the workers' owners see one, name it, as in: --read {quote(missed[0])}"
+            heading = f"hidden files are not sent with {quote(directory)}, but a command may look for these:"
+            message = format_list(heading, list(map(quote, missed)), _MAX_LISTED)
+            raise GapError(message, hint=f"{remedy}\n{_ACCEPT_HINT}")
+        return sent.members
+
+    def _may_need(self, hidden_name: str) -> bool:
+        return hidden_name in self._names or not _BOOKKEEPING.fullmatch(hidden_name)
+
     def _refuse_secret_files(self, path: str) -> None:
         if os.path.isdir(path):
-            try:
-                refuse_secret_files(Path(path))
-            except ConfigurationError as exc:
-                raise ConfigurationError(str(exc), hint="move them out of it; to send one, use --read FILE") from None
+            self.select_members(path)
         elif path not in self._read and (reason := check_file(Path(path), list_secrets())):
             hint = f"to let the workers' owners see it, add --read {quote(path)}"
             raise ConfigurationError(f"{quote(path)} was not sent, because {reason}", hint=hint)

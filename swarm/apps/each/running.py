@@ -9,7 +9,7 @@ import shutil
 import stat
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -211,9 +211,9 @@ def _set_stamp(path: Path, mode: int, modified_ns: int) -> None:
     os.utime(path, ns=(modified_ns, modified_ns))
 
 
-def encode_stamps(directory: Path) -> bytes:
-    """Return the mode and the modification time of everything within a directory."""
-    statuses = {name: member.stat() for name, member in _list_members(directory)}
+def encode_stamps(directory: Path, members: Collection[str]) -> bytes:
+    """Return the mode and the modification time of some paths within a directory."""
+    statuses = {os.fsencode(name): (directory / name).stat() for name in sorted(members)}
     return msgspec.msgpack.encode({name: (one.st_mode & 0o777, one.st_mtime_ns) for name, one in statuses.items()})
 
 

@@ -30,6 +30,7 @@ from swarm.apps.functions.guest import (
     is_missing_from_lock,
     names_temporary_file,
 )
+from swarm.apps.functions.hidden_files import HiddenFiles
 from swarm.apps.functions.interpreter import NO_DESCRIPTOR
 from swarm.apps.functions.messages import MAX_FILES, Imported, Offered, Privacy, Request, Response, Setup, Stretch
 from swarm.apps.functions.modules import import_definitions, import_function
@@ -41,7 +42,7 @@ from swarm.apps.functions.state import stamp_globals
 from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, split_arguments
 from swarm.content.call_reports import GAP, Undone
 from swarm.content.dropin_format import RUNNER
-from swarm.content.environment import EnvironmentReport
+from swarm.content.environment import MAX_NAME_CHARS, OWN_PYTHON, EnvironmentReport, Kind
 from swarm.content.serialization.classes import find_classes
 from swarm.content.serialization.codec import Codec, Encoding
 from swarm.content.transcripts import LOG_VARIABLE
@@ -154,10 +155,15 @@ class _Runner:
         self._stamps: dict[str, str] = {}
         #: Only sent code has one.
         self._guest: Reporter | None = None
+        self._hidden: Final = HiddenFiles()
 
     def _add_environment(self, response: Response, request: Request) -> Response:
         has_failed = response.reason is not None
-        if self._guest is None or (request.is_initializer and not has_failed):
+        if request.is_initializer and not has_failed:
+            return response
+        if self._hidden.missed is not None:
+            return _report_hidden(response, request, self._hidden.missed)
+        if self._guest is None:
             return response
         report = self._guest.report(has_failed=has_failed, returned=response.files)
         if get_in_place() is not None:
@@ -213,6 +219,7 @@ class _Runner:
         if request.parts:
             body = _insert_parts(body, request.parts)
         decode = self._build_decoder(codec, request, body)
+        self._hidden.watch(request.files)
         stretch = request.stretch or Stretch(0, 1, 0.0)
         try:
             calls = [body] if request.stretch is None else split_arguments(body, stretch.stop)[stretch.start :]
@@ -303,6 +310,13 @@ def _is_ordinary(response: Response, request: Request) -> bool:
     if response != Response(environment=response.environment):
         return False
     return request.temporary_path is None or is_empty_directory(request.temporary_path)
+
+
+def _report_hidden(response: Response, request: Request, path: str) -> Response:
+    """Add the gap of a call that has missed a hidden file. Later calls must not inherit it."""
+    report = EnvironmentReport(OWN_PYTHON, ((Kind.HIDDEN, make_encodable(path)[:MAX_NAME_CHARS]),))
+    response = msgspec.structs.replace(response, environment=report, is_crowded=True)
+    return _reject_gap(response, report) if request.rejects_gaps and response.reason is None else response
 
 
 def _reject_gap(response: Response, report: EnvironmentReport) -> Response:

@@ -71,6 +71,7 @@ class ChildProcess:
         #: It runs no other function, because it may have cached a default for something that it has looked for. If f()
         #: has read a variable, only a new process can show whether g() needs that too.
         self.is_dedicated = False
+        self._needs_replacement = False
         self.calls_left = math.inf
         self.pid = 0
         self.stamps: dict[str, str] = {}
@@ -134,8 +135,9 @@ class ChildProcess:
         """Return a context with the path at which the worker finds a file that the process has returned."""
         return contextlib.nullcontext(path)
 
-    async def finish_call(self, response: Response, tools: Tools) -> None:
+    async def finish_call(self, response: Response, _tools: Tools, /) -> None:
         """Store a call's changes to the shared files, before another call can replace them."""
+        self._needs_replacement = response.is_crowded
 
     async def renew(self) -> bool:
         """Discard all that calls have done, and return whether that has worked. If not, the process must be closed."""
@@ -152,7 +154,7 @@ class ChildProcess:
     @property
     def is_crowded(self) -> bool:
         """True if calls have left so many files or processes that the next one could reach a limit."""
-        return False
+        return self._needs_replacement
 
     def log_traceback(self, traceback: str) -> None:
         write_to_log(traceback.encode())

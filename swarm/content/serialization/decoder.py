@@ -85,7 +85,7 @@ class Decoder:
             case "instance":
                 return self._build_instance(*items)
             case "input" if self._locate is not None:
-                fields = dict(zip(InputFile.__struct_fields__, items, strict=True))
+                fields = dict(zip(InputFile.__struct_fields__, (*items[:4], items[4:]), strict=True))
                 return self._locate(msgspec.convert(fields, InputFile))
             case "file" if self._open_file is not None:
                 name, index = items

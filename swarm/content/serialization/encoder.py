@@ -12,8 +12,6 @@ from itertools import chain
 from pathlib import Path, PurePath
 from typing import Any, Final
 
-import msgspec
-
 from swarm.content.call_values import (
     MAX_DEPTH,
     InputFile,
@@ -196,7 +194,7 @@ class Encoder:
         if self._is_result:
             raise Rejection("is a handle from pool.put(), which cannot be returned", "return swarm.File(path)")
         self.inputs.append(value)
-        self._writer.add("input", msgspec.structs.astuple(value))
+        self._writer.add("input", (value.cid, value.size_bytes, value.name, value.is_directory, *value.hidden))
 
     def _write_file(self, value: File) -> None:
         if not self._is_result or value.path is None:

@@ -26,6 +26,7 @@ from swarm.apps.functions.code.usage import find_distribution
 from swarm.apps.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
 from swarm.apps.functions.imports import find_spec, resolve_import
 from swarm.apps.functions.privacy.known import is_dotenv
+from swarm.apps.functions.privacy.listing import CLUTTER
 from swarm.apps.functions.privacy.variables import is_terminal_variable
 from swarm.content.environment import (
     HOME,
@@ -252,7 +253,7 @@ def _match(pattern: str) -> Iterator[str]:
         elif not re.search(r"[*?[]", parts[0]):
             pending.append((os.path.join(path, parts[0]), parts[1:]))
         else:
-            names = _list_visible(path, remaining // 2)
+            names = _list_names(path, remaining // 2, is_hidden=parts[0].startswith("."))
             remaining -= len(names)
             if parts[0] == "**":
                 pending += [(os.path.join(path, name), parts) for name in names]
@@ -261,10 +262,11 @@ def _match(pattern: str) -> Iterator[str]:
                 pending += [(os.path.join(path, name), parts[1:]) for name in fnmatch.filter(names, parts[0])]
 
 
-def _list_visible(directory: str, limit: int) -> list[str]:
+def _list_names(directory: str, limit: int, *, is_hidden: bool) -> list[str]:
+    """Return either the hidden names in a directory, or the others."""
     try:
         with os.scandir(directory) as entries:
             names = [entry.name for entry in itertools.islice(entries, limit)]
     except OSError:
         return []
-    return sorted((name for name in names if not name.startswith((".", "__pycache__"))), reverse=True)
+    return sorted((name for name in names if name.startswith(".") == is_hidden and name not in CLUTTER), reverse=True)

@@ -238,7 +238,7 @@ def _find_modules(locations: Sequence[Location], included: Sequence[Path], selec
     """Add the included files, and return all modules that those and the functions' modules import."""
     modules = list_modules(locations)
     for path in included:
-        selection.add_data(path, _list_roots(modules.values()))
+        selection.add_data(path, _list_roots(modules.values()), included)
     others = [_name_module(path, file) for path, file in selection.files.items() if path.suffix == ".py"]
     for distribution in list_required(_list_distributions(modules.values())).values():
         if distribution.is_from_source:  # a released package requires one of the project's

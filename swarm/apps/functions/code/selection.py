@@ -14,6 +14,7 @@ from swarm.apps.functions.code.bundle import MAX_BUNDLE_BYTES
 from swarm.apps.functions.code.ignores import Ignores
 from swarm.apps.functions.distributions import Distribution
 from swarm.apps.functions.imports import Module
+from swarm.apps.functions.privacy.directories import SentDirectory
 from swarm.apps.functions.privacy.files import check_file, describe_withheld
 from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.names import CREDENTIALS, HIDDEN, OWN_KEY, is_data_directory
@@ -93,11 +94,11 @@ class Selection:
         directory = module.file.parent
         if module.is_package and self._packages.isdisjoint(module.file.parents):
             self._packages.add(directory)
-            for file in self._walk(directory, module.root, is_source=True):
+            for file in self._list_modules(directory, module.root):
                 self._add(module.path.parent / file.relative_to(directory), file)
 
-    def add_data(self, source: Path, roots: Sequence[Path]) -> None:
-        """Add a file or a directory, at the same place relative to the modules."""
+    def add_data(self, source: Path, roots: Sequence[Path], named: Sequence[Path]) -> None:
+        """Add a file or a directory, at the same place relative to the modules. ``named`` has all such paths."""
         if not source.exists():
             message = "include takes the paths of existing files and directories, not patterns or module names"
             raise FileNotFoundError(errno.ENOENT, message, str(source))
@@ -107,13 +108,17 @@ class Selection:
         if not source.is_dir():  # the user has named it by itself
             self._add(source.relative_to(root), source)
             return
-        if reason := self._check(source, root):
-            raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
-        for file in self._walk(source, root, is_source=False):
-            if file.resolve().is_relative_to(root.resolve()):
-                self._add(file.relative_to(root), file)
+        directory = SentDirectory(source, named)
+        self._left_out.update((source / name, reason) for name, reason in directory.withheld.items())
+        files = list(filter(Path.is_file, map(source.joinpath, sorted(directory.members))))
+        ignored = {file for file in files if self._is_ignored(file, root)}
+        if len(ignored) == len(files):  # Git ignores the directory as a whole, and the user has named it
+            ignored.clear()
+        for file in files:
+            if file in ignored:
+                self._left_out[file] = _IGNORED
             else:
-                self._left_out[file] = f"it links to {file.resolve()}"
+                self._add(file.relative_to(root), file)
 
     def add_distribution(self, distribution: Distribution) -> None:
         """Add the files that a distribution has installed, and its metadata."""
@@ -149,21 +154,22 @@ class Selection:
         for file in filter(Path.is_file, {path, target}):
             if reason := self._check_file(file):
                 return reason
-        is_built = _GENERATED.fullmatch(path.name) or (path.suffix == COMPILED_SUFFIX and path.suffix in self._suffixes)
-        if not is_built and any(self._ignores.is_ignored(one, root) for one in {path, target}):
-            return _IGNORED
-        return None
+        return _IGNORED if self._is_ignored(path, root) else None
 
-    def _walk(self, directory: Path, root: Path, *, is_source: bool) -> Iterator[Path]:
+    def _is_ignored(self, path: Path, root: Path) -> bool:
+        is_built = _GENERATED.fullmatch(path.name) or (path.suffix == COMPILED_SUFFIX and path.suffix in self._suffixes)
+        return not is_built and any(self._ignores.is_ignored(one, root) for one in {path, path.resolve()})
+
+    def _list_modules(self, directory: Path, root: Path) -> Iterator[Path]:
         for path in sorted(directory.iterdir()):
-            if path.name == "__pycache__" or (is_source and not _may_be_module(path, self._suffixes)):
+            if path.name == "__pycache__" or not _may_be_module(path, self._suffixes):
                 continue
             if not path.is_file() and (path.is_symlink() or not path.is_dir()):
                 self._left_out[path] = "it is not a regular file or directory"
             elif reason := self._check(path, root):
                 self._left_out[path] = reason
             elif path.is_dir():
-                yield from self._walk(path, root, is_source=is_source)
+                yield from self._list_modules(path, root)
             else:
                 yield path
 

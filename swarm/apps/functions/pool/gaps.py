@@ -8,10 +8,10 @@ from typing import Final
 
 from swarm.apps.functions.pool.notices import describe_action, get_remedy
 from swarm.apps.functions.privacy.names import is_secret_path
-from swarm.content.environment import Kind
+from swarm.content.environment import EnvironmentReport, Kind
 from swarm.errors import GapError
 from swarm.system.text.counts import format_list
-from swarm.system.text.terminal import wrap_notice
+from swarm.system.text.terminal import escape_line, wrap_notice
 
 #: The number of differences of one kind that an error names.
 _MAX_NAMES: Final = 20
@@ -19,10 +19,21 @@ _UNSENT_PACKAGES: Final = (
     "ran without packages that could not be added:",
     "Import the packages in the function's module.",
 )
+_PRIVATE_REMEDY: Final = "Read private files first, and pass what calls need."
 
 
 def build_gap_error(remedy: str, cause: str, names: Sequence[str] = ()) -> GapError:
     return _build_error([f"{remedy}\n{format_list(cause, names, _MAX_NAMES)}"])
+
+
+def build_hidden_error(function: str, reports: Iterable[EnvironmentReport | None]) -> GapError | None:
+    """Return the error of a call that has looked for a file which ``Pool.put`` has left out, or None."""
+    names = [escape_line(name) for one in reports if one for kind, name in one.observations if kind == Kind.HIDDEN]
+    if not names:
+        return None
+    remedy = _PRIVATE_REMEDY if is_secret_path(names[0]) else "Pass the file by itself, with pool.put(path)."
+    cause = f"{function}() looked for a hidden file, which is not sent with its directory:"
+    return build_gap_error(remedy, cause, names)
 
 
 def build_difference_error(function: str, differences: Iterable[tuple[Kind, str]]) -> GapError | None:
@@ -31,7 +42,7 @@ def build_difference_error(function: str, differences: Iterable[tuple[Kind, str]
     for kind, name in dict.fromkeys(differences):
         action, remedy = _UNSENT_PACKAGES if kind is Kind.METADATA else (describe_action(kind), get_remedy(kind))
         if kind is Kind.PATH and is_secret_path(name):
-            remedy = "Read private files first, and pass what calls need."
+            remedy = _PRIVATE_REMEDY
         groups[remedy, f"{function}() {action}"].append(name)
     parts = [f"{remedy}\n{format_list(cause, names, _MAX_NAMES)}" for (remedy, cause), names in groups.items()]
     return _build_error(parts) if parts else None

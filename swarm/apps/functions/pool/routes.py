@@ -13,7 +13,7 @@ import attrs
 from swarm.apps.functions.definitions import Definition
 from swarm.apps.functions.pool.exceptions import ErrorBuilder
 from swarm.apps.functions.pool.futures import CallFuture, assign_id, fail, force_cancel, succeed
-from swarm.apps.functions.pool.gaps import build_gap_error
+from swarm.apps.functions.pool.gaps import build_gap_error, build_hidden_error
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.unread import note_failure
 from swarm.apps.functions.stamps import Stamps
@@ -183,7 +183,7 @@ class Route:
         ):
             cause = f"{self.name}() returned the name of a temporary file, which its worker deletes."
             return build_gap_error("Return swarm.File(path) instead of the path.", cause)
-        return None
+        return build_hidden_error(self.name, [report.environment, *(one.environment for one in outcomes)])
 
     def _describe_stamps(self, result: Result) -> tuple[str, str]:
         """Return the remedy and the heading for the stamps that differ on a worker."""

@@ -29,10 +29,12 @@ from swarm.apps.functions.pool.starter import Ending, Starter
 from swarm.apps.functions.pool.tasks import TaskBuilder
 from swarm.apps.functions.pool.waiting import FIRST_RESPONSE_S
 from swarm.apps.functions.pool.watcher import Watcher, warn_of_gas
+from swarm.apps.functions.privacy.directories import SentDirectory
 from swarm.apps.functions.privacy.files import refuse_secret_files
 from swarm.apps.functions.source import list_guarded_globals
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.jobs.runner import CANCEL_TIMEOUT_S, Run, open_run
+from swarm.content.call_values import InputFile
 from swarm.content.calls import LocalCall
 from swarm.content.locations import MAIN_NAMES
 from swarm.errors import ConfigurationError, SwarmError
@@ -120,6 +122,18 @@ class SharedSwarm:
         if path.is_dir():
             refuse_secret_files(path)
 
+    def upload(self, run: Run, path: Path) -> InputFile:
+        """Upload a file, or the part of a directory that may leave this machine."""
+        if not path.is_dir():
+            return InputFile.for_path(run.client.upload_input(run.job, path), path)
+        directory = SentDirectory(path)
+        directory.check_visible(
+            link_hint="put a directory that also has the links' targets, or a copy that is made with: cp -rL",
+            file_hint="move them out of it; to send one, name it by itself: pool.put(FILE)",
+        )
+        ref = run.client._upload_directory(run.job, path, directory.members)
+        return InputFile.for_path(ref, path, () if self.accepts_gaps else directory.list_hidden())
+
     def connect(self, resources: ExitStack) -> Client:
         """Return the client for a job. Closing ``resources`` releases it."""
         self._client = self._given_client or resources.enter_context(get_connections().PatientClient(self._environment))
@@ -203,6 +217,10 @@ class LocalSwarm(SharedSwarm):
 
     def check_upload(self, path: Path) -> None:
         """Accept any file, because none leaves this machine."""
+
+    def upload(self, run: Run, path: Path) -> InputFile:
+        """Upload all of a directory, because nothing leaves this machine."""
+        return InputFile.for_path(run.client.upload_input(run.job, path), path)
 
     def connect(self, resources: ExitStack) -> Client:
         client = self._reuse_or_open()

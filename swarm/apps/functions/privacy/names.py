@@ -61,6 +61,12 @@ def check_directory(path: str) -> str | None:
     return OWN_KEY if is_data_directory(path) else None
 
 
+def check_named(path: str) -> str | None:
+    """Return why a directory stays even if the user names it, as ``.ssh`` does, or None."""
+    reason = check_private(os.path.basename(path))
+    return check_directory(path) if reason in (None, HIDDEN) else reason
+
+
 def is_environment(directory: str) -> bool:
     return any(os.path.lexists(f"{directory}/{marker}") for marker in ENVIRONMENT_MARKERS)
 

@@ -103,7 +103,6 @@ class GuestProcess(ChildProcess):
         #: The source of each linked input, by the name of its directory.
         self._inputs: dict[str, bytes] = {}
         self._linking: Final = trio.Lock()
-        self._needs_replacement = False
         self._files, interpreter, own_variables = self._lay_out(environment)
         self.output: Final = Output(None)
         super().__init__(
@@ -165,12 +164,8 @@ class GuestProcess(ChildProcess):
                 _link(Path(os.fsdecode(path)), directory / link)
         self._inputs = wanted
 
-    @property
-    def is_crowded(self) -> bool:
-        return self._needs_replacement
-
     async def finish_call(self, response: Response, tools: Tools) -> None:
-        self._needs_replacement = response.is_crowded
+        await super().finish_call(response, tools)
         if response.environment is not None:
             self.is_dedicated |= any(kind not in _PACKAGE_KINDS for kind, _ in response.environment.observations)
         if response.changes_path is not None and self.capture is not None and self.capture.relay is not None:

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.apps.functions.holders import Holders
+from swarm.apps.functions.privacy.listing import STAGING_PREFIX
 from swarm.apps.functions.privacy.names import KEY
 from swarm.apps.programs.files.arguments import NAMED_PATHS
 from swarm.apps.programs.files.kept import KeptFiles
@@ -32,7 +33,6 @@ from swarm.apps.programs.files.returned_paths import (
     is_read_only,
 )
 from swarm.apps.programs.files.writing import (
-    STAGING_PREFIX,
     Transaction,
     delete_directory,
     digest_file,

@@ -19,9 +19,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 from blake3 import blake3
 
-from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import MAX_TEXT_BYTES, list_secrets
-from swarm.apps.programs.files.listing import DIRECTORY, Stamp
+from swarm.apps.functions.privacy.listing import Stamp, check_files
 from swarm.apps.programs.files.uploads import upload_leaves
 from swarm.content.manifest import ContentRef
 from swarm.errors import ConfigurationError
@@ -31,7 +30,6 @@ from swarm.ipfs.trees import MAX_INPUT_BYTES
 from swarm.model import Cid, JobId
 from swarm.system.downloads.indexes import get_cache_file, read_cache_file, write_cache_file
 from swarm.system.platform.files import list_shared_mappings
-from swarm.system.process.reading import LockKeepingPath
 from swarm.system.text.sizes import format_bytes
 
 if TYPE_CHECKING:
@@ -128,21 +126,6 @@ def check_size(size_bytes: int) -> None:
             f"the shared files take {format_bytes(size_bytes)}, and the limit is {format_bytes(MAX_INPUT_BYTES)}",
             hint="name only what calls need, or ask the workers' owners to --grant a copy of the data",
         )
-
-
-def check_files(stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]) -> dict[str, str]:
-    """Return the reason for each listed file that stays behind. The user has named the ``roots``, so they are sent."""
-    withheld = {}
-    for path, stamp in stamps.items():
-        if stamp is DIRECTORY or (path in roots and os.access(path, os.R_OK)):
-            continue
-        try:
-            reason = check_file(LockKeepingPath(path), known)
-        except PermissionError as exc:
-            reason = f"it cannot be read ({exc.strerror})"
-        if reason is not None:
-            withheld[path] = reason
-    return withheld
 
 
 def is_settled(stamp: Stamp) -> bool:

@@ -26,8 +26,8 @@ from swarm.apps.functions.file_events import (
     Operation,
     decode_event,
 )
+from swarm.apps.functions.privacy.listing import DIRECTORY, Listing, Stamp
 from swarm.apps.programs.files.arguments import iter_paths
-from swarm.apps.programs.files.listing import DIRECTORY, Listing, Stamp
 from swarm.content.layout import Layout, find_root
 from swarm.system.platform.files import list_shared_mappings
 

@@ -14,10 +14,9 @@ from msgspec.structs import replace
 
 from swarm.apps.functions.privacy.files import is_cache_token
 from swarm.apps.functions.privacy.known import is_dotenv
+from swarm.apps.functions.privacy.listing import CLUTTER, STAGING_PREFIX, Stamp
 from swarm.apps.programs.files.in_use import is_mapped
-from swarm.apps.programs.files.listing import CLUTTER, Stamp
 from swarm.apps.programs.files.snapshot import is_settled
-from swarm.apps.programs.files.writing import STAGING_PREFIX
 from swarm.content.file_uses import Use
 from swarm.content.offered_files import MISSING, Node, hash_listing
 from swarm.ipfs.cid import iter_blocks

@@ -7,20 +7,18 @@ import os
 import shutil
 import stat
 import subprocess
-import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
+from swarm.apps.functions.privacy.listing import STAGING_PREFIX
 from swarm.ipfs.file_archive import Action, digest_pieces, find_entry, read_file
 from swarm.system.platform.files import exchange_paths, rename_exclusively
 
-STAGING_PREFIX: Final = ".swarm-staged-"
 #: A file with this prefix may be the only copy of a user's version, so nothing cleans it away after a kill.
 _DISPLACED_PREFIX: Final = ".swarm-replaced-"
 #: With the prefix, this many characters fit the 255 bytes of a name.
 _NAME_CHARS: Final = 50
-_ABANDONED_S: Final = 24 * 3600
 #: The kernel can stop a write between two pages.
 _PAGE_BYTES: Final = 4096
 
@@ -192,13 +190,6 @@ def stage(path: str, content: Iterable[bytes], cleanup: contextlib.ExitStack, *,
     with open(os.open(staged, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if is_private else 0o666), "wb") as file:
         file.writelines(content)
     return str(staged)
-
-
-def remove_abandoned(staged: str) -> None:
-    """Remove a staged file if a killed program has left it."""
-    with contextlib.suppress(OSError):
-        if time.time() - os.lstat(staged).st_ctime > _ABANDONED_S:
-            os.unlink(staged)
 
 
 def _remove_appended(staged: str, path: str, offset: int) -> None:

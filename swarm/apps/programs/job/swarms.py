@@ -22,11 +22,11 @@ from swarm.apps.functions.pool.bundles import Bundle
 from swarm.apps.functions.pool.disclosures import Disclosures
 from swarm.apps.functions.pool.starter import Ending, Starter
 from swarm.apps.functions.pool.swarms import LocalSwarm, SharedSwarm, get_connections, run_initializer
+from swarm.apps.functions.privacy.listing import is_shared
 from swarm.apps.programs import reasons
 from swarm.apps.programs.calls import Context
 from swarm.apps.programs.encoding.pickling import pickle_alone
 from swarm.apps.programs.files.installed import send_installed
-from swarm.apps.programs.files.listing import is_shared
 from swarm.apps.programs.files.rules import adapt_to_workers, add_empty_directories
 from swarm.apps.programs.guest.witness import run_witnessed
 from swarm.apps.programs.imitation.sources import restore_imported

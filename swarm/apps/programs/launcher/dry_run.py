@@ -17,6 +17,7 @@ from swarm.apps.functions.conda_packages import list_prefixes
 from swarm.apps.functions.imports import Module, list_imported_names, resolve_import
 from swarm.apps.functions.privacy.files import describe_withheld
 from swarm.apps.functions.privacy.known import is_dotenv, list_secrets, list_settings
+from swarm.apps.functions.privacy.listing import DIRECTORY, Listing, check_files, is_shared
 from swarm.apps.functions.privacy.pickles import SecretCheck
 from swarm.apps.functions.privacy.variables import (
     Variables,
@@ -27,10 +28,9 @@ from swarm.apps.functions.privacy.variables import (
     list_words,
 )
 from swarm.apps.programs.files.installed import list_notices, measure_packages
-from swarm.apps.programs.files.listing import DIRECTORY, Listing, is_shared
 from swarm.apps.programs.files.offer import build_offer
 from swarm.apps.programs.files.rules import build_layout
-from swarm.apps.programs.files.snapshot import check_files, check_size
+from swarm.apps.programs.files.snapshot import check_size
 from swarm.apps.programs.hosts.trust import find_added_host
 from swarm.apps.programs.options import Options, parse_options
 from swarm.content.layout import Layout

@@ -29,10 +29,10 @@ from swarm.apps.functions.identities import (
 from swarm.apps.functions.pool.bundles import Bundle, read_environment
 from swarm.apps.functions.privacy.files import is_cache_token
 from swarm.apps.functions.privacy.known import is_dotenv
+from swarm.apps.functions.privacy.listing import WITHHELD_PATHS, is_shared
 from swarm.apps.functions.privacy.names import ENVIRONMENT
 from swarm.apps.functions.privacy.variables import is_login_variable, list_portable
 from swarm.apps.programs import reasons
-from swarm.apps.programs.files.listing import WITHHELD_PATHS, is_shared
 from swarm.apps.programs.files.permissions import iter_private
 from swarm.apps.programs.reasons import Obstacle
 from swarm.apps.programs.receiving.caches import HUB_HOST, HUB_REMEDY, blame_cache

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 import attrs
 import msgspec
 
-from swarm.apps.programs.files.listing import DIRECTORY, Stamp
+from swarm.apps.functions.privacy.listing import DIRECTORY, Stamp
 from swarm.apps.programs.files.writing import Conflict
 from swarm.apps.programs.resuming.contents import Contents
 from swarm.apps.programs.resuming.journal import Journal

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec.structs import astuple
 
-from swarm.apps.programs.files.listing import Listing
+from swarm.apps.functions.privacy.listing import Listing
 from swarm.apps.programs.files.tracking import LOCK, Tracker
 from swarm.apps.programs.resuming.contents import MAX_TIME_SHARE
 from swarm.apps.programs.resuming.journal import Journal

@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from swarm.apps.functions.privacy.files import describe_withheld
 from swarm.apps.functions.privacy.known import is_dotenv, list_secrets
-from swarm.apps.programs.files.listing import DIRECTORY, WITHHELD_PATHS, Stamp
-from swarm.apps.programs.files.snapshot import Snapshot, check_files
+from swarm.apps.functions.privacy.listing import DIRECTORY, WITHHELD_PATHS, Stamp, check_files
+from swarm.apps.programs.files.snapshot import Snapshot
 from swarm.apps.programs.files.tracking import Tracker
 from swarm.apps.programs.files.uploads import upload_archive
 from swarm.apps.programs.notices import MAX_LISTED, NOTICES

@@ -4,12 +4,10 @@ import json
 import os
 import random
 import sys
-from pathlib import Path
 
 import pytest
 
 from harness.package_index import write_files
-from swarm.apps.functions.privacy.files import refuse_secret_files
 from swarm.errors import ConfigurationError
 from tests.seeds import list_seeds
 from tests.swarm.apps.functions.code.projects import collect, git, install, list_paths, list_pins
@@ -71,13 +69,13 @@ def test_ignored_modules_are_reported_and_not_sent(project):
 @pytest.mark.parametrize(
     ("name", "reason"),
     [
-        (".env", "it is hidden"),
+        (".env", "it may have credentials"),
         ("prod.env", "it looks like a key"),
         ("id_ed25519", "it looks like a key"),
         ("credentials.json", "it may have credentials"),
         ("passwords.csv", "it may have credentials"),
         ("raw.tmp", "Git ignores it"),
-        ("innocent.txt", "it is hidden"),
+        ("innocent.txt", "it links to {}/.secret"),
     ],
 )
 def test_a_private_file_is_sent_only_if_it_is_named_by_itself(project, name, reason):
@@ -88,7 +86,7 @@ def test_a_private_file_is_sent_only_if_it_is_named_by_itself(project, name, rea
         (project / "data" / name).symlink_to(project / ".secret")
     bundle = collect(project, files, "data")
     assert list_paths(bundle) == ["data/table.csv", "job.py"]
-    assert bundle.warnings == (f"These files are not sent:\n  data/{name}: {reason}",)
+    assert bundle.warnings == (f"These files are not sent:\n  data/{name}: {reason.format(project)}",)
     bundle = collect(project, {}, f"data/{name}")
     assert list_paths(bundle) == [f"data/{name}", "job.py"]
     assert bundle.warnings == ()
@@ -134,7 +132,7 @@ def test_files_in_hidden_directories_are_not_sent(project):
     write_files(project, {"job.py": "", ".aws/credentials": "", "data/table.csv": ""})
     (project / "data" / "link").symlink_to(project / ".aws" / "credentials")
     assert list_paths(collect(project, {}, "data")) == ["data/table.csv", "job.py"]
-    with pytest.raises(ConfigurationError, match="it is hidden"):
+    with pytest.raises(ConfigurationError, match="it may have credentials"):
         collect(project, {}, ".aws")
 
 
@@ -223,7 +221,7 @@ def test_a_module_with_a_password_is_sent_only_if_it_is_named(project):
     files = {"job.py": "import config", "config.py": "PASSWORD = 'Xk29fjQp7Lq'", "secrets/db.txt": ""}
     assert list_paths(collect(project, files)) == ["job.py"]
     assert list_paths(collect(project, {}, "config.py")) == ["config.py", "job.py"]
-    with pytest.raises(ConfigurationError, match="secrets cannot be included, because it may have credentials"):
+    with pytest.raises(ConfigurationError, match="secrets cannot be sent, because it may have credentials"):
         collect(project, {}, "secrets")
 
 
@@ -254,15 +252,20 @@ def test_links_and_global_rules_count_in_another_users_repository(project, monke
     rules = {".gitignore": "private", "../config/git/ignore": "_conversion.py\ndata/"}
     bundle = collect(project, {"job.py": "import app, private", **files, **rules})
     assert list_paths(bundle) == ["app/__init__.py", "job.py"]
-    with pytest.raises(ConfigurationError, match="data cannot be included, because Git ignores it"):
-        collect(project, {}, "data")
 
 
-def test_a_directory_with_secrets_is_not_put(project):
-    names = ("env/pyvenv.cfg", "env/cacert.pem", ".env", ".env.example", ".kube/config", "id_rsa", "model/model.bin")
-    write_files(project, dict.fromkeys(names, "") | {"config.yaml": "password: Xk29fjQp7Lq\n"})
-    with pytest.raises(ConfigurationError, match="it has private files") as error:
-        refuse_secret_files(Path())
-    listed = [line.partition(":")[0].strip() for line in str(error.value).splitlines()[1:]]
-    assert listed == [".env", ".kube", "config.yaml", "env", "id_rsa"]
-    refuse_secret_files(Path("model"))
+@pytest.mark.git
+@pytest.mark.parametrize("rules", [{".gitignore": "data/"}, {".gitignore": "data/*"}, {"data/.gitignore": "*"}])
+def test_a_directory_that_git_ignores_as_a_whole_can_be_included(project, rules):
+    git(project, "init")
+    files = dict.fromkeys(("job.py", "data/a/b.csv", "data/.DS_Store", "data/.bash_history"), "")
+    assert list_paths(collect(project, files | rules, "data")) == ["data/a/b.csv", "job.py"]
+
+
+def test_a_link_in_an_included_directory_needs_its_target_to_be_included(project):
+    write_files(project, dict.fromkeys(("job.py", "data/v1/a.csv", "private/diary.txt"), ""))
+    (project / "data/latest").symlink_to("v1")
+    (project / "data/diary.txt").symlink_to("../private/diary.txt")
+    sent = ["data/latest/a.csv", "data/v1/a.csv", "job.py"]
+    assert list_paths(collect(project, {}, "data")) == sent
+    assert list_paths(collect(project, {}, "data", "private")) == ["data/diary.txt", *sent, "private/diary.txt"]

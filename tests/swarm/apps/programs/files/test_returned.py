@@ -18,9 +18,9 @@ from types import SimpleNamespace
 import pytest
 
 from harness.package_index import write_files
+from swarm.apps.functions.privacy.listing import Listing
 from swarm.apps.programs import reasons
 from swarm.apps.programs.files.kept import KeptFiles
-from swarm.apps.programs.files.listing import Listing
 from swarm.apps.programs.files.rules import build_layout
 from swarm.apps.programs.files.writing import Conflict, Transaction
 from swarm.apps.programs.options import parse_options

@@ -7,7 +7,7 @@ import subprocess
 import pytest
 
 from harness.package_index import write_files
-from swarm.apps.programs.files.listing import Listing
+from swarm.apps.functions.privacy.listing import Listing
 from swarm.apps.programs.files.rules import build_layout, check_paths
 from swarm.apps.programs.files.snapshot import Snapshot
 from swarm.apps.programs.files.tracking import Tracker

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarm.apps.programs.files.listing import Listing
+from swarm.apps.functions.privacy.listing import Listing
 from swarm.apps.programs.files.rules import build_layout
 from swarm.apps.programs.resuming.history import Exemptions, History
 from swarm.content.file_uses import INCOMPLETE_KEYS, CallUses, TaskUses, Use, build_key

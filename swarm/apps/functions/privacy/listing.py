@@ -1,18 +1,19 @@
-"""The listing of the shared files. It reads no content."""
+"""The rule for the files of a directory that may be sent: ``Listing`` judges names, and ``check_files`` content."""
 
 from __future__ import annotations
 
+import contextlib
 import operator
 import os
 import stat
-from collections.abc import Iterable, Mapping
+import time
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.names import check_directory, check_private
-from swarm.apps.programs.files.writing import STAGING_PREFIX, remove_abandoned
 from swarm.content.layout import Layout, find_root
 from swarm.errors import ConfigurationError
 from swarm.ipfs.file_archive import MAX_MEMBERS, Entry, build_entry
@@ -20,6 +21,9 @@ from swarm.system.process.reading import LockKeepingPath
 
 #: Nobody misses these.
 CLUTTER: Final = frozenset({"__pycache__", ".DS_Store"})
+#: A call's output has such a name until it replaces the user's file.
+STAGING_PREFIX: Final = ".swarm-staged-"
+_ABANDONED_S: Final = 24 * 3600
 
 
 class Stamp(NamedTuple):
@@ -58,17 +62,17 @@ class Listing:
         self._layout: Final = layout
         self._earlier: Final = earlier or {}
         for path in paths:
-            self._add(path, os.path.basename(path), is_linked=False)
+            self._add(path, os.path.basename(path), ())
 
-    def _add(self, path: str, name: str, *, is_linked: bool) -> None:
+    def _add(self, path: str, name: str, links: tuple[str, ...]) -> None:
         if name in CLUTTER or path in self._layout.links:
             return
         if name.startswith(STAGING_PREFIX):
-            remove_abandoned(path)
+            _remove_abandoned(path)
             return
         reason = None if path in self._layout.shared else check_private(name)
         try:
-            reason = reason or self._add_allowed(path, is_linked=is_linked)
+            reason = reason or self._add_allowed(path, links)
         except (FileNotFoundError, NotADirectoryError):
             return
         except OSError as exc:
@@ -76,16 +80,16 @@ class Listing:
         if reason is not None:
             self.withheld[path] = reason
 
-    def _add_allowed(self, path: str, *, is_linked: bool) -> str | None:
-        """Add a path whose name is allowed, or return why it is withheld."""
+    def _add_allowed(self, path: str, links: tuple[str, ...]) -> str | None:
+        """Add a path whose name is allowed, or return why it is withheld. ``links`` have led to it."""
         status = os.lstat(path)
         if stat.S_ISLNK(status.st_mode):
             target = os.path.realpath(path)
-            may_loop = os.path.isdir(target) and (is_linked or find_root(path, [target]))
-            if may_loop or not _is_listed(self._layout, target):
+            links += (os.path.join(os.path.realpath(os.path.dirname(path)), os.path.basename(path)),)
+            is_loop = any(find_root(link, [target]) for link in links)
+            if is_loop or not _is_listed(self._layout, target):
                 return f"it links to {target}"
             status = os.stat(path)
-            is_linked = True
         if stat.S_ISREG(status.st_mode):
             self.stamps[path] = Stamp._make(_STAMP_FIELDS(status))
             return None
@@ -106,10 +110,25 @@ class Listing:
                 if stamp is not None and _is_unchanged(stamp, name, descriptor):
                     self.stamps[member] = stamp
                 else:
-                    self._add(member, name, is_linked=is_linked)
+                    self._add(member, name, links)
         finally:
             os.close(descriptor)
         return None
+
+
+def check_files(stamps: Mapping[str, Stamp], roots: Collection[str], known: Mapping[bytes, str]) -> dict[str, str]:
+    """Return the reason for each listed file that stays behind. The user has named the ``roots``, so they are sent."""
+    withheld = {}
+    for path, stamp in stamps.items():
+        if stamp is DIRECTORY or (path in roots and os.access(path, os.R_OK)):
+            continue
+        try:
+            reason = check_file(LockKeepingPath(path), known)
+        except PermissionError as exc:
+            reason = f"it cannot be read ({exc.strerror})"
+        if reason is not None:
+            withheld[path] = reason
+    return withheld
 
 
 def is_shared(layout: Layout, path: Path) -> bool:
@@ -129,6 +148,13 @@ def _is_listed(layout: Layout, path: str) -> bool:
             return False
         path = os.path.dirname(path)
     return check_directory(root) is None
+
+
+def _remove_abandoned(staged: str) -> None:
+    """Remove a staged file if a killed program has left it."""
+    with contextlib.suppress(OSError):
+        if time.time() - os.lstat(staged).st_ctime > _ABANDONED_S:
+            os.unlink(staged)
 
 
 def _is_unchanged(stamp: Stamp, name: str, directory: int) -> bool:

@@ -1,0 +1,53 @@
+"""The files of a directory that ``swarm each`` sends to a worker."""
+
+import pytest
+
+from harness.caller import SWARM
+from harness.code_swarm import is_stored
+from harness.package_index import write_files
+
+LIST = "cd data && find -L . -type f | sort | xargs; : {}"
+
+
+@pytest.fixture
+def data(caller, lab):
+    files = {"data/v1/a.csv": "", "data/.DS_Store": "", "data/.gitignore": "*", "private/diary.txt": "dear diary"}
+    write_files(caller.directory / "project", files)
+    return caller.directory / "project/data"
+
+
+def each(caller, *arguments):
+    return caller.run(SWARM, "each", *arguments, cwd="project")
+
+
+@pytest.mark.parametrize("inputs", [["data"], ["1", "--read", "data"]])
+def test_a_link_that_leads_out_is_refused_unless_it_is_named(caller, data, inputs):
+    (data / "latest").symlink_to("v1")
+    (data / "notes").symlink_to("../private")
+
+    with caller.record_jobs() as jobs:
+        refused = each(caller, LIST, *inputs)
+    named = each(caller, LIST, *inputs, "--read", "data/notes")
+
+    assert (refused.returncode, jobs) == (2, [])
+    assert "data/notes: it links to" in refused.stderr
+    assert (named.returncode, named.stdout) == (0, "./latest/a.csv ./notes/diary.txt ./v1/a.csv\n"), named.stderr
+
+
+@pytest.mark.parametrize("inputs", [["data"], ["1", "--read", "data"]])
+def test_a_hidden_file_is_a_gap_unless_it_is_named(caller, lab, data, inputs):
+    (data / ".bash_history").write_text(history := f"typed in {data}")
+
+    refused = each(caller, LIST, *inputs)
+    accepted = each(caller, LIST, *inputs, "--accept-gaps")
+    assert not is_stored(history, lab.worker.data)
+    named = each(caller, LIST, *inputs, "--read", "data/.bash_history")
+
+    assert (refused.returncode, "--read data/.bash_history" in refused.stderr) == (2, True)
+    assert (accepted.stdout, named.stdout) == ("./v1/a.csv\n", "./.bash_history ./v1/a.csv\n"), named.stderr
+
+
+def test_a_file_of_git_is_a_gap_if_the_command_names_it(caller, data):
+    done = each(caller, "test -f {}/.gitignore; echo $?", "data")
+
+    assert (done.returncode, "--read data/.gitignore" in done.stderr) == (2, True)
