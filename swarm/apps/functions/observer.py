@@ -174,15 +174,13 @@ class Observer(Reporter):
         if frame is None or self._is_in_checkpoint(os.fsdecode(path)):
             return None
         name = self._shorten(os.path.abspath(os.fsdecode(path)))
-        if name.startswith(_INPUTS):
-            return None
         if self._is_own(frame):
             return name
         is_internal = get_package(frame) in ("importlib", "importlib_metadata", "inspect", "linecache", "swarm")
         is_system = _SYSTEM.match(name) and not (self._view and find_root(name, [self._view.layout.directory]))
         if is_missing and self._view and not is_internal and _is_in_conda_environment(os.fsdecode(path)):
             return name  # the caller may have added a file that no package has, such as a model
-        if is_internal or is_system or name.startswith((f"{HOME}/.", TEMPORARY, sys.prefix, sys.base_prefix)):
+        if is_internal or is_system or name.startswith((f"{HOME}/.", TEMPORARY, _INPUTS, sys.prefix, sys.base_prefix)):
             return None
         return name
 
