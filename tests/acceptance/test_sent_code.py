@@ -424,8 +424,8 @@ def test_planted_secrets_stay_out_of_a_bundle_and_put_refuses_them(lab, tmp_path
     assert is_stored("public" * 8, lab.worker.data)
     assert not is_stored(planted, lab.root.data, lab.worker.data)
 
-    error = lab.run_program(tmp_path / "job.py", "put").stderr.partition("it has private files:")[2]
-    assert all(f"  {name}: " in error for name in (*secrets, ".git", "conf/prod/token.json"))
+    error = lab.run_program(tmp_path / "job.py", "put").stderr.partition("would be missing from it:")[2]
+    assert all(f"  {name}: " in error for name in ("app/signing.py", "conf/deploy", "conf/prod/token.json"))
     assert not is_stored(planted, lab.root.data, lab.worker.data)
 
 

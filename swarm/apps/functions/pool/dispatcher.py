@@ -27,8 +27,8 @@ from swarm.apps.functions.pool.swarms import Session, SharedSwarm
 from swarm.apps.functions.pool.trials import Trials
 from swarm.apps.functions.pool.uploads import Blocks
 from swarm.client.results import Result
+from swarm.content.call_values import InputFile
 from swarm.content.calls import NUMBER_KEY
-from swarm.content.manifest import ContentRef
 from swarm.errors import ApiError, ConfigurationError, SwarmError, UnsupportedValue
 from swarm.ipfs.cid import LEAF_BYTES
 from swarm.model import Status
@@ -165,7 +165,7 @@ class Dispatcher:
             self._protect_oldest()
         self._changed.notify_all()
 
-    def upload(self, source: Path, deadline: float | None) -> ContentRef:
+    def upload(self, source: Path, deadline: float | None) -> InputFile:
         """Upload an input of the job, or raise ``TimeoutError``."""
 
         def get_remaining_s() -> float | None:
@@ -173,13 +173,8 @@ class Dispatcher:
 
         self.check_open()
         run = self.connected.result(get_remaining_s()).run
-
-        def check_and_upload() -> ContentRef:
-            self._swarm.check_upload(source)
-            return run.client.upload_input(run.job, source)
-
         with ThreadGroup() as threads:
-            return threads.submit(check_and_upload, "pool_upload").result(get_remaining_s())
+            return threads.submit(partial(self._swarm.upload, run, source), "pool_upload").result(get_remaining_s())
 
     def close(self) -> None:
         """Accept no more calls, and stop when the last one has finished."""

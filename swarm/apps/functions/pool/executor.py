@@ -249,14 +249,14 @@ class Pool(Executor):
         """Upload a file or a directory, and return a handle that can be passed to any number of this pool's calls.
 
         A function receives the handle as a read-only ``pathlib.Path``. Each worker downloads the content once. A
-        directory is sent whole.
+        directory's hidden files stay on this machine, and a call that looks for such a file raises ``GapError``.
 
         Args:
             path: The file or directory.
             timeout: The number of seconds after which the upload stops, and ``TimeoutError`` is raised.
 
         Raises:
-            ConfigurationError: A directory has a key or another secret. A file is sent whatever it has.
+            ConfigurationError: A directory has a secret, or a link that leads out. A file is sent whatever it has.
             OSError: The file cannot be read.
         """
         file = Path(path)
@@ -267,7 +267,7 @@ class Pool(Executor):
             self._check_open()
             dispatcher, _ = self._start(swarm, name_module(vars(sys.modules["__main__"])))
         self._wait_for_connection(dispatcher, timeout)
-        return calls.add_file(InputFile.for_path(dispatcher.upload(file, deadline), file))
+        return calls.add_file(dispatcher.upload(file, deadline))
 
     def list_code(self, fn: Callable[..., object]) -> list[Path]:
         """Return the files that would be sent with a function's calls, and log the same warnings. Nothing is sent.

@@ -30,7 +30,6 @@ from swarm.apps.functions.pool.tasks import TaskBuilder
 from swarm.apps.functions.pool.waiting import FIRST_RESPONSE_S
 from swarm.apps.functions.pool.watcher import Watcher, warn_of_gas
 from swarm.apps.functions.privacy.directories import SentDirectory
-from swarm.apps.functions.privacy.files import refuse_secret_files
 from swarm.apps.functions.source import list_guarded_globals
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.jobs.runner import CANCEL_TIMEOUT_S, Run, open_run
@@ -117,10 +116,6 @@ class SharedSwarm:
             self._report_own_path(self._initializer)
         draft.initializer = self._initializer
         draft.max_calls_per_child = self._processes.max_calls_per_child
-
-    def check_upload(self, path: Path) -> None:
-        if path.is_dir():
-            refuse_secret_files(path)
 
     def upload(self, run: Run, path: Path) -> InputFile:
         """Upload a file, or the part of a directory that may leave this machine."""
@@ -214,9 +209,6 @@ class LocalSwarm(SharedSwarm):
             definition = one.definition
             local = LocalCall(starter=self._starter.address, location=definition.location, version=definition.version)
             one.route = attrs.evolve(one.route, local=local)
-
-    def check_upload(self, path: Path) -> None:
-        """Accept any file, because none leaves this machine."""
 
     def upload(self, run: Run, path: Path) -> InputFile:
         """Upload all of a directory, because nothing leaves this machine."""

@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import codecs
-import os
 import stat
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from swarm.apps.functions.privacy import names, search
-from swarm.apps.functions.privacy.known import MAX_TEXT_BYTES, list_secrets, read_text
-from swarm.errors import ConfigurationError
+from swarm.apps.functions.privacy.known import MAX_TEXT_BYTES, read_text
 from swarm.system.platform.processes import read_start_time_ns
 from swarm.system.text.counts import format_list
 from swarm.system.text.paths import show_path
@@ -93,33 +91,3 @@ def describe_withheld(reasons: Mapping[Path, str], limit: int = _MAX_LISTED) -> 
     """Yield a list of the files that stay here, if there are any."""
     if lines := [f"{show_path(path)}: {reason}" for path, reason in sorted(reasons.items())]:
         yield format_list("These files are not sent:", lines, limit)
-
-
-def refuse_secret_files(directory: Path) -> None:
-    """Raise ``ConfigurationError`` if a directory that would be sent whole has a secret."""
-    if lines := [f"{path}: {reason}" for path, reason in _find_secret_files(directory)]:
-        raise ConfigurationError(
-            format_list(f"{directory} was not sent, because it has private files:", lines, _MAX_LISTED),
-            hint="move them out of it; to send one, name it by itself: pool.put(FILE)",
-        )
-
-
-def _find_secret_files(top: Path) -> Iterator[tuple[Path, str]]:
-    """Yield the private files and directories at or below a path, with the reasons. Links are followed."""
-    known = list_secrets()
-    visited = set()
-    pending = [top]
-    while pending:
-        path = pending.pop()
-        target = Path(os.path.realpath(path)) if path.is_symlink() else path
-        if any(map(is_credential_name, (path.name, target.name, target.parent.name))):
-            yield path, names.CREDENTIALS
-        elif path.is_file():
-            reasons = (check_file(one, known) for one in {path, target})
-            if reason := next(filter(None, reasons), None):
-                yield path, reason
-        elif reason := names.check_directory(str(path)):
-            yield path, reason
-        elif path.is_dir() and path.resolve() not in visited:
-            visited.add(path.resolve())
-            pending += sorted(path.iterdir(), reverse=True)
