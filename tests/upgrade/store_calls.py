@@ -102,7 +102,5 @@ def record(code: Path, home: Path, *root_options: str) -> None:
         move_data(root, worker, home)
     for directory in _OMITTED:
         shutil.rmtree(home / directory)
-    for path in [*home.glob("*/ledger.sqlite-reserve"), *home.glob("*/host.json")]:  # random bytes, and a host name
-        path.unlink()
     times = {str(path.relative_to(home)): path.stat().st_mtime_ns for path in project.rglob("*")}
     (home / "times.json").write_text(json.dumps(times))

@@ -231,8 +231,8 @@ def _record_responses(api: httpx.Client) -> dict[str, object]:
 
 
 def delete_machine_files(home: Path) -> None:
-    """Delete the files that contain paths of the recording machine."""
-    for pattern in ("*.log", "profile.json", "ready.json", "status.json", "last-start.txt"):
+    """Delete the files that describe the recording machine, and the random bytes that reserve space for a ledger."""
+    for pattern in ("*.log", "profile.json", "ready.json", "status.json", "last-start.txt", "host.json", "*-reserve"):
         for file in list(home.rglob(pattern)):
             file.unlink()
 

@@ -52,11 +52,12 @@ _ARGUMENTS: Final = {
     "added-host": ("--on", "lab1", "--no-local", PROGRAM, "remote"),
     "spot-checked": ("--acceptance", "spot-check", "--no-local", SPOT_CHECKED_PROGRAM),
 }
-#: The places of the releases that lack some.
-_EARLIER_PLACES: Final = {
+#: The places of the releases that lack some. Only the spot-checked calls of 0.7.0 have labels of their own.
+_FEWER_PLACES: Final = {
     "0.4.0": ("local", "remote"),
     "0.5.0": ("local", "remote", "on-host", "in-place"),
     "0.6.0": ("local", "remote", "on-host", "in-place", "added-host"),
+    "0.8.0": ("local", "remote", "on-host", "in-place", "added-host"),
 }
 #: These have third-party files or paths of the recording machine, or the program makes them again.
 _OMITTED: Final = (
@@ -108,7 +109,7 @@ def install_metadata(home: Path, version: str) -> None:
 def record(code: Path, directory: Path) -> None:
     """Fill ``directory`` by running the release in ``code``."""
     version = (code / "pyproject.toml").read_text().partition('\nversion = "')[2].partition('"')[0]
-    for place in _EARLIER_PLACES.get(version, _ARGUMENTS):
+    for place in _FEWER_PLACES.get(version, _ARGUMENTS):
         interrupt(code, version, directory / place)
     for pattern in _OMITTED:
         for path in list(directory.glob(pattern)):

@@ -1,4 +1,4 @@
-"""Today's worker runs the drop-ins' tasks that 0.4.0 to 0.7.0 stored, and today's caller resumes their runs."""
+"""Today's worker runs the drop-ins' tasks that 0.4.0 to 0.8.0 stored, and today's caller resumes their runs."""
 
 import base64
 import io
@@ -43,9 +43,10 @@ ARCHIVES = {
     "0.5.0": "release_0.5.0.drop_ins.tar.xz",
     "0.6.0": "release_0.6.0.drop_ins.tar.xz",
     "0.7.0": "format_8.drop_ins.tar.xz",
+    "0.8.0": "release_0.8.0.drop_ins.tar.xz",
 }
-WITH_HOSTS = ["0.5.0", "0.6.0", "0.7.0"]
-WITH_ADDED_HOSTS = ["0.6.0", "0.7.0"]
+WITH_HOSTS = ["0.5.0", "0.6.0", "0.7.0", "0.8.0"]
+WITH_ADDED_HOSTS = ["0.6.0", "0.7.0", "0.8.0"]
 
 
 def unpack(version, directory):
