@@ -19,10 +19,11 @@ from swarm.apps.programs.launcher.progress import Progress
 from swarm.apps.programs.launcher.proxy import Reply, send
 from swarm.apps.programs.launcher.summary import JobTotals
 from swarm.client.client import Client, Receipt
-from swarm.client.jobs.runner import cancel_job
-from swarm.errors import ApiError
+from swarm.client.jobs.runner import CANCEL_TIMEOUT_S, cancel_job
+from swarm.errors import ApiError, SwarmError
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, RefusalCode, Status
+from swarm.system.net.interruption import ThreadGroup
 from swarm.wire import NewTask
 
 _CHECK_INTERVAL_S: Final = 0.2
@@ -43,6 +44,7 @@ class Broker:
         self._objects: Final[dict[int, Any]] = {0: self}
         self._numbers: Final = itertools.count(1)
         self._open_jobs: Final[dict[JobId, Client]] = {}
+        self._has_finished = False
         self._progress: Final = Progress()
         self._spare_threads: Final = threading.Semaphore(0)
 
@@ -60,6 +62,8 @@ class Broker:
         self._progress.set_calls(job, finished, total, unfinished=unfinished, processes=processes)
 
     def finish(self) -> JobTotals:
+        """Note that the program is exiting by itself, and return the totals of its jobs."""
+        self._has_finished = True
         return self._progress.finish()
 
     def run(self, listener: socket.socket, pid: int, endings: Sequence[int]) -> None:
@@ -72,6 +76,8 @@ class Broker:
                 select.select(endings, [], [], _CHECK_INTERVAL_S)
         self._progress.draw(is_visible=False)
         for job, client in list(self._open_jobs.items()):
+            if self._has_finished:  # a program that shares its calls with workers does not wait for its job to close
+                _close_job(client, job)
             cancel_job(client, job)
         for client in list(self._objects.values())[1:]:
             client.close()
@@ -126,6 +132,12 @@ class Broker:
             self._open_jobs.pop(args[0], None)
             self._budget.end_job(client, args[0])
             self._progress.end_job(args[0])
+
+
+def _close_job(client: Client, job: JobId) -> None:
+    """Close a job, unless the root takes too long. The client alone would keep retrying."""
+    with ThreadGroup() as threads, contextlib.suppress(SwarmError, TimeoutError):
+        threads.submit(lambda: client.close_job(job), "close-job").result(CANCEL_TIMEOUT_S)
 
 
 class Budget:
