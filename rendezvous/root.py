@@ -37,7 +37,7 @@ from rendezvous.api.ipfs_access import serve_ipfs_rpc
 from rendezvous.api.payments_off import hold_unfunded_tasks, watch_owed_rewards
 from rendezvous.api.resources import ApiServer
 from rendezvous.api.sockets import claim_bind, list_peer_addresses, listen, peer_port, rpc_multiaddr
-from rendezvous.api.tls import create_tls_context
+from rendezvous.api.tls import create_tls_contexts
 from rendezvous.application import RootApplication
 from rendezvous.dashboard.app import add_dashboard
 from rendezvous.directory import RootDirectory, find_directory, open_directory
@@ -177,8 +177,8 @@ async def serve(
             await root.peer.ready()
         if beside is not None:
             await stack.enter_async_context(beside(root))
-        tls = create_tls_context(settings, root.directory)
-        if tls is not None:
+        tls = create_tls_contexts(settings, root.directory)
+        if tls.https is not None:
             root.app.middlewares.insert(0, require_https(settings.url))
         runner = ApiRunner(
             root.app,

@@ -23,6 +23,7 @@ from swarm.content.manifest import ContentRef, Manifest, UrlOutcome, encode_mani
 from swarm.ipfs.car import encode_car
 from swarm.ipfs.cid import build
 from swarm.protocol.archives import NO_TASKS, ArchivePage, describe_task, extend_digest, sign_summary, summarize_job
+from swarm.protocol.root_proof import PROOF_PATH, create_proof
 from swarm.wire import FieldsView, JobProgress, JobView, TaskView, encode
 from swarm.wire.jobs import SiteWait
 from swarm.wire.payments import JobCost
@@ -36,6 +37,18 @@ WORKER, OTHER = "0x" + "a1" * 20, "0x" + "b2" * 20
 
 def task_id(number: int) -> str:
     return f"01920000-0000-7000-8000-{number:012d}"
+
+
+def answer_challenge(target: str, sock: Any, *, key: str = KEY, seed: bytes = SEED) -> tuple[int, bytes] | None:
+    """Return the status and body with which a root proves its identity on a socket, if a request asks for that."""
+    if not urlsplit(target).path.endswith(PROOF_PATH):
+        return None
+    query = dict(parse_qsl(urlsplit(target).query))
+    digest = hashlib.sha256(key.encode()).digest() if "key" in query else None
+    if digest is not None and not digest.hex().startswith(query["key"]):
+        return _error(401, "unauthorized", "unknown API key")
+    proof = create_proof(query["nonce"], sock.getpeername(), sock.getsockname(), seed=seed, key_digest=digest)
+    return 200, encode({"data": proof})
 
 
 class FakeApi:
@@ -111,7 +124,9 @@ class FakeApi:
             def do_GET(self) -> None:
                 length = int(self.headers.get("content-length", 0))
                 headers = {name.lower(): value for name, value in self.headers.items()}
-                status, body = api.respond(self.command, self.path, headers, self.rfile.read(length))
+                status, body = answer_challenge(self.path, self.connection) or api.respond(
+                    self.command, self.path, headers, self.rfile.read(length)
+                )
                 self.send_response(status)
                 self.send_header("content-length", str(len(body)))
                 self.end_headers()

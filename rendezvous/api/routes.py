@@ -89,6 +89,8 @@ def list_routes(applications: Sequence[RootApplication]) -> tuple[Route, ...]:
 _CORE_ROUTES: Final[tuple[Route, ...]] = (
     # Public
     Route("GET", "/settings", settings.settings, enveloped=True),
+    # All local users share an address, so its rate limit would let any of them lock out the others.
+    Route("GET", "/v1/proof", settings.proof, queries=settings.PROOF_QUERIES, limited=False),
     Route("POST", "/v1/successor", settings.successor),
     Route("POST", "/v1/enrolments", enrol.enrol, status=201, has_hello=True),
     Route("POST", "/v1/link-checks", invites.check_link),

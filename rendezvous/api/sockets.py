@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import ipaddress
 import socket
-import ssl
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -16,7 +15,7 @@ import attrs
 import idna
 from aiohttp import web
 
-from rendezvous.api.http.tls_site import TlsSite
+from rendezvous.api.http.tls_site import TlsContexts, TlsSite
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
 from swarm.system.net.bind import ALL_IPV4, ALL_IPV6, Bind, is_loopback_only
@@ -60,6 +59,8 @@ def _claim_extra_hosts(settings: RootSettings) -> tuple[str, ...]:
         host = ALL_IPV6
     elif (bind.host == "127.0.0.1" or settings.is_shared) and not _trusts_only_ipv4_loopback(settings):
         host = str(_IPV6_LOOPBACK)
+    elif others := _resolve(bind)[1:]:  # a name, such as localhost
+        host = others[0]
     else:
         return ()
     extra = attrs.evolve(bind, host=host)
@@ -70,6 +71,11 @@ def _claim_extra_hosts(settings: RootSettings) -> tuple[str, ...]:
             raise
         return ()
     return (host,)
+
+
+def _resolve(bind: Bind) -> list[str]:
+    addresses = socket.getaddrinfo(bind.host, bind.port, type=socket.SOCK_STREAM)
+    return list(dict.fromkeys(str(address[0]) for *_, address in addresses))
 
 
 def _trusts_only_ipv4_loopback(settings: RootSettings) -> bool:
@@ -94,7 +100,7 @@ def _bind_socket(bind: Bind) -> socket.socket:
 
 
 async def listen(
-    settings: RootSettings, runner: web.AppRunner, reserved_socket: socket.socket | None, tls: ssl.SSLContext | None
+    settings: RootSettings, runner: web.AppRunner, reserved_socket: socket.socket | None, tls: TlsContexts
 ) -> None:
     """Start listening, on the socket from ``claim_bind`` if there is one.
 
@@ -107,20 +113,14 @@ async def listen(
 
 
 async def start_site(
-    runner: web.AppRunner, bind: Bind, tls: ssl.SSLContext | None, reserved_socket: socket.socket | None = None
+    runner: web.AppRunner, bind: Bind, tls: TlsContexts, reserved_socket: socket.socket | None = None
 ) -> web.BaseSite:
     """Listen on one address.
 
     Raises:
         ConfigurationError: The address cannot be bound.
     """
-    site: web.BaseSite
-    if tls is not None:
-        site = TlsSite(runner, reserved_socket or _bind_socket(bind), tls, backlog=BACKLOG)
-    elif reserved_socket is not None:
-        site = web.SockSite(runner, reserved_socket, backlog=BACKLOG)
-    else:
-        site = web.TCPSite(runner, bind.host, bind.port, reuse_address=True, backlog=BACKLOG)
+    site = TlsSite(runner, reserved_socket or _bind_socket(bind), tls, backlog=BACKLOG)
     try:
         await site.start()
     except OSError as exc:

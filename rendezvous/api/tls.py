@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import secrets
 import ssl
+import tempfile
 from pathlib import Path
 from typing import Any, Final, Self
 
 import structlog
 
+from rendezvous.api.http.tls_site import TlsContexts
 from rendezvous.directory import RootDirectory
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -72,12 +75,27 @@ def _load_context(cert: Path, key: Path | None, *, password: bytes | None = None
     return context
 
 
-def create_tls_context(settings: RootSettings, directory: RootDirectory) -> ssl.SSLContext | None:
-    """Return the server's TLS context, or None for plain HTTP.
+def create_tls_contexts(settings: RootSettings, directory: RootDirectory) -> TlsContexts:
+    """Return the server's TLS contexts. Few roots need the one for tunnels, so it is created on first use.
 
     Raises:
         ConfigurationError: The certificate cannot be loaded.
     """
+    get_tunnelled = functools.cache(functools.partial(_create_tunnelled_context, directory))
+    return TlsContexts(https=_create_https_context(settings, directory), get_tunnelled=get_tunnelled)
+
+
+def _create_tunnelled_context(directory: RootDirectory) -> ssl.SSLContext:
+    from swarm.protocol.root_certificate import issue_certificate  # slow to import
+
+    password = secrets.token_hex().encode()
+    with tempfile.NamedTemporaryFile(dir=directory.path) as file:  # ``ssl`` loads keys only from files
+        file.write(issue_certificate(directory.seed, password=password))
+        file.flush()
+        return _load_context(Path(file.name), None, password=password)
+
+
+def _create_https_context(settings: RootSettings, directory: RootDirectory) -> ssl.SSLContext | None:
     if settings.is_self_certified:
         return _create_own_context(directory)
     (directory.path / ROOT_CERTIFICATE_FILE).unlink(missing_ok=True)

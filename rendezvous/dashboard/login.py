@@ -91,7 +91,8 @@ class Logins:
         return None if signed is None else signed.key
 
     def _sign(self, purpose: bytes, key: bytes, ttl_s: float, *, nonce: bytes) -> str:
-        body = key + int(self._clock() + ttl_s).to_bytes(_STAMP_BYTES, "big") + nonce
+        rest = int(self._clock() + ttl_s).to_bytes(_STAMP_BYTES, "big") + nonce
+        body = self._mask(key, rest) + rest
         return base64.urlsafe_b64encode(body + self._mac(purpose, body)).decode()
 
     def _verify(self, purpose: bytes, signed: str) -> _Signed | None:
@@ -105,7 +106,12 @@ class Logins:
         expires_at = int.from_bytes(body[_DIGEST_BYTES : _DIGEST_BYTES + _STAMP_BYTES], "big")
         if self._clock() >= expires_at:
             return None
-        return _Signed(body[:_DIGEST_BYTES], expires_at, body[_DIGEST_BYTES + _STAMP_BYTES :])
+        key = self._mask(body[:_DIGEST_BYTES], body[_DIGEST_BYTES:])
+        return _Signed(key, expires_at, body[_DIGEST_BYTES + _STAMP_BYTES :])
+
+    def _mask(self, key: bytes, salt: bytes) -> bytes:
+        """Encrypt or decrypt an API key's hash. Whoever knows that hash can pose as the root to the key's user."""
+        return bytes(one ^ other for one, other in zip(key, self._mac(b"mask", salt), strict=True))
 
     def _mac(self, purpose: bytes, body: bytes) -> bytes:
         return hmac.digest(self._mac_key, purpose + b"\0" + body, hashlib.sha256)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import ssl
 from collections.abc import Callable
 from typing import Final
 
 import structlog
 from aiohttp import web
 
+from rendezvous.api.http.tls_site import TlsContexts
 from rendezvous.api.sockets import start_site
 from rendezvous.settings import RootSettings
 from swarm.errors import ConfigurationError
@@ -29,7 +29,7 @@ class AddressWatch:
     Args:
         settings: The root's settings.
         runner: The API server.
-        tls: The server's TLS context, or None for plain HTTP.
+        tls: The server's TLS contexts.
         announce: Called with the root's URLs whenever they change. The first is the one for join links.
     """
 
@@ -37,7 +37,7 @@ class AddressWatch:
         self,
         settings: RootSettings,
         runner: web.AppRunner,
-        tls: ssl.SSLContext | None,
+        tls: TlsContexts,
         announce: Callable[[tuple[str, ...]], None],
     ) -> None:
         self._settings = settings

@@ -1,7 +1,7 @@
 """A synchronous HTTP client for the root's API, and the response parsing that all clients share.
 
 Requests are repeated only to get past a proxy's size limit. Redirects are not followed, because an API key must reach
-only its own root.
+only its own root. On loopback, that root proves its identity on each new connection (see ``swarm.client.proof``).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ import msgspec
 from swarm.client.address import split_key_id
 from swarm.client.parts import BodySplitter, RejectedByProxy, transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
+from swarm.model import RefusalCode
 from swarm.protocol.versions import API_AGENT
 from swarm.system.net.certificates import (
     WrongSwarmKey,
@@ -31,7 +32,7 @@ from swarm.system.net.certificates import (
 )
 from swarm.system.net.error_text import is_untrusted, reason_of
 from swarm.system.net.http_clients import HttpClients
-from swarm.system.net.plain_http import secure_url
+from swarm.system.net.plain_http import is_plain_loopback, secure_url
 from swarm.system.net.urls import is_this_machine
 from swarm.system.platform.sockets import detect_lost_peer, limit_unsent_bytes
 from swarm.system.process.lazy import import_httpx
@@ -122,14 +123,37 @@ def _configure_socket(sock: socket.socket, *, is_local: bool, lost_after_s: int 
         detect_lost_peer(sock, lost_after_s)
 
 
-def _create_client(*, is_loopback: bool, transport: httpx.BaseTransport | None, **options: Any) -> httpx.Client:
+def _parse_failure(root_url: str, url: object, status: int, body: bytes) -> Exception:
+    return (
+        parse_error_response(status, body)
+        or parse_proxy_error(root_url, status)
+        or ApiError(NOT_A_ROOT, f"{url} returned HTTP {status} and is not a swarm root", status=status)
+    )
+
+
+def _connect_on_loopback(url: str, key: str | None, dial: Callable[[], socket.socket]) -> socket.socket:
+    if key is None:
+        return dial()
+    from swarm.client.proof import ProofRefused, connect_to_root
+
+    try:
+        return connect_to_root(url, key, dial)
+    except ProofRefused as exc:
+        error = _parse_failure(url, url, exc.status, exc.body)
+        if isinstance(error, ApiError) and error.code == RefusalCode.NOT_FOUND:  # the root is too old to have proofs
+            raise
+        raise error from None
+
+
+def _create_client(url: str, key: str | None, *, transport: httpx.BaseTransport | None, **options: Any) -> httpx.Client:
     import httpx
 
     from swarm.system.net.loopback import LoopbackTransport
 
-    if transport is None and is_loopback:
-        transport = LoopbackTransport()
-    return httpx.Client(transport=transport, **options)
+    if transport is None and is_plain_loopback(url):
+        transport = LoopbackTransport(partial(_connect_on_loopback, url, key))
+    headers = {"User-Agent": API_AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"})
+    return httpx.Client(transport=transport, headers=headers, **options)
 
 
 class ApiHttp:
@@ -142,7 +166,7 @@ class ApiHttp:
         timeout_s: The time that a request may go without progress. One with a body also gets the time that a slow link
             needs for it, because a proxy or a tunnel can hide the progress.
         proxies: Use the environment's proxy settings. They never apply to loopback URLs.
-        transport: A custom httpx transport.
+        transport: A custom httpx transport, which must verify the server itself.
         hint: The hint to attach to connection errors.
         ca_file: Additional CA certificates to trust.
         on_headers: Called with the headers of each successful response.
@@ -172,8 +196,7 @@ class ApiHttp:
         import httpx
 
         self.url, self.key_id = split_key_id(secure_url(url))
-        parsed = httpx.URL(self.url)
-        is_local = is_this_machine(parsed.host)
+        is_local = is_this_machine(httpx.URL(self.url).host)
         self._hint = hint
         self._on_headers = on_headers
         self._splitter = BodySplitter()
@@ -182,8 +205,8 @@ class ApiHttp:
         self.clients: Final = clients or HttpClients()
         self._create_client = partial(
             _create_client,
-            is_loopback=is_local and parsed.scheme == "http",
-            headers={"User-Agent": API_AGENT} | ({} if key is None else {"Authorization": f"Bearer {key}"}),
+            self.url,
+            key,
             timeout=timeout_s if lost_after_s is None else httpx.Timeout(timeout_s, connect=lost_after_s),
             transport=transport,
             verify=_create_tls_context(self.key_id, ca_file),
@@ -266,10 +289,5 @@ class ApiHttp:
         response = http.send(request, stream=True)
         if response.is_success:
             return response
-        status = response.status_code
         with contextlib.closing(response):
-            raise (
-                parse_error_response(status, response.read())
-                or parse_proxy_error(self.url, status)
-                or ApiError(NOT_A_ROOT, f"{response.url} returned HTTP {status} and is not a swarm root", status=status)
-            )
+            raise _parse_failure(self.url, response.url, response.status_code, response.read())

@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import secrets
 import socket
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from http import HTTPStatus
 from types import TracebackType
@@ -18,7 +18,7 @@ from typing import Final, Self
 import ipfshttpclient
 import ipfshttpclient.exceptions
 
-from swarm.errors import ConfigurationError, ContentMismatch, IpfsUnreachable
+from swarm.errors import ApiUnreachable, ConfigurationError, ContentMismatch, IpfsUnreachable
 from swarm.ipfs.car import CAR_TYPE, encode_car
 from swarm.ipfs.cid import Codec, parse_cid
 from swarm.ipfs.kubo_rpc import IMPORT_OPTIONS, import_batches, imported_count, rpc_url, shorten_tls
@@ -46,6 +46,7 @@ class IpfsUploader:
         is_root: True if the endpoint is a root, which accepts CAR bodies without multipart encoding.
         path: The path prefix under which a reverse proxy serves the endpoint, such as ``/swarm``.
         key_id: The swarm key that must have signed the endpoint's certificate, for a root with its own certificate.
+        connect: For a root at a plain loopback URL, returns a verified connection, given a function that opens one.
 
     Raises:
         ConfigurationError: The multiaddr is invalid.
@@ -60,6 +61,7 @@ class IpfsUploader:
         is_root: bool = False,
         path: str = "",
         key_id: str | None = None,
+        connect: Callable[[Callable[[], socket.socket]], socket.socket] | None = None,
     ) -> None:
         self.address = multiaddr
         self._timeout_s = timeout_s
@@ -105,6 +107,12 @@ class IpfsUploader:
             session.family = socket.AF_UNSPEC
             session.adapters.clear()  # leave no way to send the API key over plain HTTP
             session.mount("https://", SystemTrustAdapter() if key_id is None else SwarmKeyAdapter(key_id))
+        elif connect is not None:
+            from swarm.ipfs.tls_adapters import LoopbackAdapter
+
+            session.family = socket.AF_UNSPEC
+            session.adapters.clear()
+            session.mount("http://", LoopbackAdapter(connect))
 
     def __enter__(self) -> Self:
         return self
@@ -178,6 +186,8 @@ class IpfsUploader:
             yield
         except ipfshttpclient.exceptions.TimeoutError as exc:
             raise IpfsUnreachable(self.address, f"no response within {self._timeout_s:g} s") from exc
+        except ApiUnreachable as exc:
+            raise IpfsUnreachable(self.address, exc.reason, hint=exc.hint) from exc
         except ipfshttpclient.exceptions.ErrorResponse as exc:
             raise IpfsUnreachable(self.address, str(exc)) from exc
         except (ipfshttpclient.exceptions.Error, OSError) as exc:  # errors of requests, or a missing CA bundle

@@ -1,11 +1,14 @@
-"""``requests`` adapters that make uploads trust the same certificates as a worker's other connections."""
+"""``requests`` adapters that make uploads verify a root as a worker's other connections do."""
 
 from __future__ import annotations
 
+import socket
 import ssl
+from collections.abc import Callable
 from typing import Any
 
 from requests.adapters import HTTPAdapter
+from urllib3.connection import HTTPConnection
 
 from swarm.protocol.root_certificate import trust_swarm_key
 from swarm.system.net.certificates import LazyTrustContext
@@ -22,6 +25,23 @@ class SystemTrustAdapter(HTTPAdapter):
         """Configure the connection pool before each request."""
         super().cert_verify(conn, url, verify, cert)  # type: ignore[no-untyped-call]
         conn.conn_kw["ssl_context"] = self._context
+
+
+class LoopbackAdapter(HTTPAdapter):
+    """An adapter whose plain connections come from ``connect``, which gets a function that opens a new one."""
+
+    def __init__(self, connect: Callable[[Callable[[], socket.socket]], socket.socket]) -> None:
+        super().__init__()
+
+        class Connection(HTTPConnection):
+            def _new_conn(self) -> socket.socket:
+                return connect(super()._new_conn)
+
+        self._connection_class = Connection
+
+    def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
+        """Configure the connection pool before each request."""
+        conn.ConnectionCls = self._connection_class
 
 
 class SwarmKeyAdapter(HTTPAdapter):

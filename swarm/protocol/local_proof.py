@@ -5,8 +5,8 @@ shows that it can read a secret that only the root's user can read. The first wo
 and all of the user's roots accept it. Its location depends only on the user ID, never on the environment or the root.
 
 The proof is a MAC, so the secret is never sent. It covers the enrolment's digest, which names the swarm's key, the
-challenge and the worker. It also covers the URL that the worker connects to, with ``localhost`` resolved. Otherwise,
-another server could replay the root's public settings, relay the enrolment, and read the API key from the response.
+challenge and the worker. It also covers the URL that the worker connects to. Otherwise, with ``SWARM_PLAIN_HTTP``,
+a server on another port could relay the enrolment, and read the API key from the response.
 """
 
 from __future__ import annotations

@@ -97,6 +97,17 @@ class SignedSettings(Response, frozen=True):
     signature: Signature
 
 
+class RootProof(Response, frozen=True):
+    """A root's proof of its identity on one connection."""
+
+    #: The ID of the swarm key.
+    key_id: str
+    #: A hash of the nonce and of the connection's two ends.
+    connection: str
+    #: A MAC under the API key's hash, or else the swarm key's signature.
+    value: bytes
+
+
 class Hello(Request, frozen=True):
     """A worker's version and capabilities, sent at enrolment, after each start, and whenever they change."""
 

@@ -90,7 +90,8 @@ def test_server_that_relays_a_local_workers_enrolment_gets_no_key(scene: Scene) 
     root = scene.root(*NO_P2P)
     relay = start_nginx(scene, "relay", "127.0.0.1", free_port(), root.url)
 
-    assert_told_to_use_link(scene.worker(root, *NO_P2P, name="alice", link=relay, wait=False).process)
+    alice = scene.worker(root, *NO_P2P, name="alice", link=relay, env=PLAIN_HTTP, wait=False)
+    assert_told_to_use_link(alice.process)
     assert root.api.workers() == []
 
 

@@ -13,7 +13,7 @@ import pytest
 from harness.exactly_once import assert_finished_once
 from harness.free_port import free_port
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene, Worker, noop, until
+from harness.scene import PLAIN_HTTP, Scene, Worker, noop, until
 from swarm.model import Reason, Status
 from tests.acceptance.plugins import POISON, install
 from tests.acceptance.proxy import Proxy, Verdict
@@ -58,7 +58,7 @@ def test_worker_killed_during_upload_reports_result_after_restart(scene: Scene) 
     with Proxy(("127.0.0.1", port), on_upstream=hold_first_upload) as proxy:
         # Make the proxy the public URL, so that uploads also go through it.
         root = scene.root("--host-rate", "0", "--public-url", f"http://127.0.0.1:{proxy.port}", port=port)
-        alice = scene.worker(root, name="alice")
+        alice = scene.worker(root, name="alice", env=PLAIN_HTTP)
         task = root.api.submit([noop(size=1_500_000)])["tasks"][0]["id"]  # too large for the session
         assert uploading.wait(TEST_TIMEOUT_S), "no upload reached the proxy"
         alice.kill()

@@ -13,8 +13,6 @@ import trio
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import Scene
 from swarm import __version__
-from swarm.errors import ApiError
-from swarm.model import RefusalCode
 from swarm.protocol.identity import open_identity
 from swarm.protocol.poll import PollRequest
 from swarm.protocol.signing import JoinLink
@@ -26,12 +24,10 @@ RELAY_HOST = "127.0.0.2"  # stands in for ::1, which some test machines lack
 
 
 class Resolver(trio.abc.HostnameResolver):
-    """Resolves every name to ``address``, the one that accepts a connection first."""
-
-    address = RELAY_HOST
+    """Resolves every name to the relay's address, as if that one accepted a connection first."""
 
     async def getaddrinfo(self, host: Any, port: Any, *_: Any, **__: Any) -> Any:
-        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (self.address, port))]
+        return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (RELAY_HOST, port))]
 
     async def getnameinfo(self, sockaddr: Any, flags: int) -> Any:
         raise NotImplementedError
@@ -61,28 +57,20 @@ def test_relay_on_another_address_of_localhost_never_sees_the_api_key(scene: Sce
     join = partial(
         open_connection, link, identity, Hello(version=__version__, kinds={"noop": "1"}), directory=directory
     )
-    resolver = Resolver()
     seen = bytearray()
 
     async def work() -> None:
-        with pytest.raises(ApiError) as refused:
-            async with join():
-                pass
-        assert refused.value.code == RefusalCode.INVITE_INVALID
-        assert b"POST /v1/enrolments" in seen
-
-        resolver.address = ROOT_HOST
         async with join() as connection:
-            resolver.address = RELAY_HOST
             await connection.poll(PollRequest(boot="first", n=1, free=1))
 
         async with join() as restarted:
             await restarted.poll(PollRequest(boot="second", n=1, free=1))
         assert restarted.member.api_key == connection.member.api_key
+        assert b"GET /settings" in seen
         assert connection.member.api_key.encode() not in seen
 
     async def main() -> None:
-        trio.socket.set_custom_hostname_resolver(resolver)
+        trio.socket.set_custom_hostname_resolver(Resolver())
         async with trio.open_nursery() as nursery:
             await nursery.start(partial(trio.serve_tcp, partial(relay, root.port, seen), root.port, host=RELAY_HOST))
             with trio.fail_after(TEST_TIMEOUT_S):

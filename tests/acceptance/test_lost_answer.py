@@ -8,7 +8,7 @@ import pytest
 
 from harness.exactly_once import assert_finished_once
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import Scene, noop, until
+from harness.scene import PLAIN_HTTP, Scene, noop, until
 from tests.acceptance.proxy import Proxy, Verdict
 
 
@@ -27,7 +27,7 @@ def test_lost_grant_is_resent_without_counting_an_attempt(scene: Scene, root_die
         return Verdict.CUT
 
     with Proxy((root.host, root.port), on_message=lose_first_grant) as proxy:
-        alice = scene.worker(root, name="alice", link=proxy.link(root.join_link))
+        alice = scene.worker(root, name="alice", link=proxy.link(root.join_link), env=PLAIN_HTTP)
         task = root.api.submit([noop()])["tasks"][0]["id"]
         assert lost.wait(TEST_TIMEOUT_S), "no grant reached the proxy"
         granted = root.api.task(task)

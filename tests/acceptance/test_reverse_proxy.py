@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from harness.free_port import free_port
-from harness.scene import Scene, noop, until
+from harness.scene import PLAIN_HTTP, Scene, noop, until
 from harness.services.nginx import is_listening, nginx_command
 from swarm.cli.doctor.connectivity import check_connectivity
 from swarm.client import Client
@@ -16,13 +16,14 @@ from swarm.wire import NewTask
 
 
 @pytest.mark.proxy
-def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene) -> None:
+def test_swarm_works_behind_default_nginx_under_a_sub_path(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SWARM_PLAIN_HTTP", "on")  # the proxy has no certificate
     port, root_port = free_port(), free_port()
     server = f"server {{ listen 127.0.0.1:{port}; location /swarm/ {{ proxy_pass http://127.0.0.1:{root_port}/; }} }}"
     nginx = scene.start("nginx", nginx_command(scene.directory / "nginx", server))
     until(lambda: is_listening(port), "nginx to listen", guard=[nginx])
     root = scene.root("--public-url", f"http://127.0.0.1:{port}/swarm", "--p2p", "off", port=root_port)
-    worker = scene.worker(root, "--p2p", "off", name="alice")
+    worker = scene.worker(root, "--p2p", "off", name="alice", env=PLAIN_HTTP)
 
     job = root.api.submit([noop(size=2_500_000)])["job"]
     assert root.api.wait_done(job, guard=[worker.process])["counts"]["completed"] == 1

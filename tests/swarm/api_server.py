@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import secrets
 import ssl
 from collections.abc import AsyncIterator, Callable
@@ -21,6 +22,7 @@ from swarm.protocol.poll import PollRejected, PollRequest, PollResponse
 from swarm.protocol.signing import JoinLink, check_enrolment, peer_id_from_seed, sign_settings
 from swarm.system.net.bind import Bind
 from swarm.wire import Enrolled, Enrolment, Settings, SwarmSettings, decode, encode
+from tests.fake_api import answer_challenge
 
 PollHandler = Callable[[PollRequest], PollResponse | PollRejected | bytes | None]
 
@@ -125,10 +127,19 @@ class StubServer:
             if not received:
                 return
             head += received
-        if b"upgrade: websocket" in head.lower() and self.upgrades:
+        if isinstance(stream, trio.SocketStream) and (answer := self._prove(head, stream)):
+            await stream.send_all(b"HTTP/1.1 %d Proof\r\nContent-Length: %d\r\n\r\n%b" % answer)
+            await self.handle(stream)
+        elif b"upgrade: websocket" in head.lower() and self.upgrades:
             await self._serve_session(PrefixedStream(stream, head), head)
         else:
             await self._serve_http(stream, head)
+
+    def _prove(self, head: bytes, stream: trio.SocketStream) -> tuple[int, int, bytes] | None:
+        target = head.partition(b" ")[2].partition(b" ")[0].decode("latin-1")
+        known = (key for key in self.keys | self.revoked if hashlib.sha256(key.encode()).hexdigest()[:16] in target)
+        answer = answer_challenge(target, stream.socket, key=next(known, ""), seed=self.seed)
+        return answer and (answer[0], len(answer[1]), answer[1])
 
     async def _serve_http(self, stream: Any, read: bytes) -> None:
         connection = h11.Connection(h11.SERVER)

@@ -30,6 +30,9 @@ MAX_CACHED: Final = 10_000
 MAX_KEY_CHARS: Final = 128
 #: Marks an invite for computing. Only the join page reads it, so a link cannot make a worker accept code.
 COMPUTE_INVITE_PREFIX: Final = "compute-"
+UNKNOWN_KEY: Final = Refusal(
+    RefusalCode.UNAUTHORIZED, "unknown API key; check that it is complete and belongs to this swarm"
+)
 _PREFIX: Final = {Role.WORKER: "swk_", Role.REQUESTER: "srq_", Role.OPERATOR: "sop_"}
 
 
@@ -104,9 +107,7 @@ class Keys:
         row, is_suspended = await self._ledger.read(lambda reader: _look_up(reader, digest), brief=True)
         if row is None:  # not cached, so that guessed keys cannot evict valid ones
             self._cache.pop(digest, None)
-            return Refusal(
-                RefusalCode.UNAUTHORIZED, "unknown API key; check that it is complete and belongs to this swarm"
-            )
+            return UNKNOWN_KEY
         if is_suspended:  # not cached, so that the key works as soon as it is confirmed
             return KEY_SUSPENDED
         caller: Caller | Refusal
@@ -119,6 +120,10 @@ class Keys:
             self._cache.clear()
         self._cache[digest] = _CacheEntry(caller, now + CACHE_S)
         return caller
+
+    async def find_digest(self, prefix: bytes) -> bytes | None:
+        """Return the hash that starts with these bytes. A revoked key has one too, so that its user learns why."""
+        return await self._ledger.read(lambda reader: reader.find_key_digest(prefix), brief=True)
 
     async def find_invalid(self, digests: Collection[bytes]) -> dict[bytes, Refusal]:
         """Return the keys among these that are no longer valid. The valid ones cost one query in total."""

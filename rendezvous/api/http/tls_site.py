@@ -6,16 +6,19 @@ import asyncio
 import contextlib
 import socket
 import ssl
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
+import attrs
 import structlog
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
 from rendezvous.api.http.envelope import error_response
 from swarm.model import Refusal, RefusalCode
+from swarm.protocol.root_proof import START_TLS
 from swarm.system.net.plain_http import PLAIN_HTTP_VARIABLE, to_https
 from swarm.system.net.urls import is_this_machine
 
@@ -36,11 +39,22 @@ _PROXY_REMEDY: Final = (
 )
 
 
+@attrs.frozen(kw_only=True)
+class TlsContexts:
+    """The certificates of a root's ports."""
+
+    #: The context for ``https://`` URLs, unless the root has none.
+    https: ssl.SSLContext | None
+    #: Returns the context for clients that reach a plain URL through a tunnel (see ``swarm.protocol.root_proof``).
+    get_tunnelled: Callable[[], ssl.SSLContext]
+
+
 class TlsSite(web.BaseSite):
     """A site on a bound socket, which it takes over. It starts TLS for the clients that begin with a handshake."""
 
-    def __init__(self, runner: web.BaseRunner, listener: socket.socket, tls: ssl.SSLContext, *, backlog: int) -> None:
-        super().__init__(runner, ssl_context=tls, backlog=backlog)
+    def __init__(self, runner: web.BaseRunner, listener: socket.socket, tls: TlsContexts, *, backlog: int) -> None:
+        super().__init__(runner, backlog=backlog)
+        self._tls = tls
         self._listener = listener
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -87,9 +101,16 @@ class TlsSite(web.BaseSite):
             connection.setblocking(False)
             async with asyncio.timeout(_FIRST_BYTE_TIMEOUT_S):
                 await _wait_until_readable(connection)
-            tls = self._ssl_context if connection.recv(1, socket.MSG_PEEK) == _HANDSHAKE else None
+            tls = self._choose_context(connection)
             cleanup.pop_all()
             await asyncio.get_running_loop().connect_accepted_socket(server, connection, ssl=tls)
+
+    def _choose_context(self, connection: socket.socket) -> ssl.SSLContext | None:
+        first_byte = connection.recv(1, socket.MSG_PEEK)
+        if first_byte == START_TLS:
+            connection.recv(1)
+            return self._tls.get_tunnelled()
+        return self._tls.https if first_byte == _HANDSHAKE else None
 
 
 async def _wait_until_readable(sock: socket.socket) -> None:

@@ -87,6 +87,7 @@ _BY_HANDLER: Final[Mapping[str, frozenset[RefusalCode]]] = {
     "open_job": frozenset({_C.IDEMPOTENCY_MISMATCH, _C.PUBLIC_STORE}),
     "pause": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "pause_job": frozenset({_C.FORBIDDEN, _C.WRONG_STATUS}),
+    "proof": frozenset({_C.LEDGER_UNAVAILABLE, _C.RATE_LIMITED, _C.SHUTTING_DOWN, _C.UNAUTHORIZED}),
     "put_rule": frozenset({_C.NOT_FOUND, _C.WRONG_STATUS}),
     "put_part": _SUBMISSION,
     "quarantine": frozenset({_C.NOT_FOUND}),

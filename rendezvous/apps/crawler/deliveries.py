@@ -178,6 +178,9 @@ class _OwnerKey(Keys):
         is_valid = hmac.compare_digest(digest, self._caller.digest)
         return self._caller if is_valid else Refusal(RefusalCode.UNAUTHORIZED, "unknown API key")
 
+    async def find_digest(self, prefix: bytes) -> bytes | None:
+        return self._caller.digest if self._caller.digest.startswith(prefix) else None
+
 
 @contextlib.asynccontextmanager
 async def _serve_owner(server: ApiServer, owner: str) -> AsyncIterator[tuple[str, str]]:

@@ -43,7 +43,7 @@ from swarm.system.net.bind import Bind
 from swarm.system.process.logs import configure
 
 #: Beside those for workers alone, a worker needs these routes.
-_COMMON_PATHS: Final = ("/settings", "/v1/enrolments", "/v1/uploads/{id}")
+_COMMON_PATHS: Final = ("/settings", "/v1/proof", "/v1/enrolments", "/v1/uploads/{id}")
 #: With these, a worker could make the root contact an address of its choice.
 _OUTGOING_PATHS: Final = ("/v1/peer", "/v1/robots", "/v1/tasks/{id}/session")
 #: These return any result by its CID, such as a file that an added host has written.

@@ -109,6 +109,12 @@ class WorkerReader(Reader):
         row = self._database.row(sql, digest=digest)
         return None if row is None else _key(row)
 
+    def find_key_digest(self, prefix: bytes) -> bytes | None:
+        """Return the hash of an API key, valid or not, by its first bytes."""
+        sql = "SELECT digest FROM api_keys WHERE digest >= :prefix ORDER BY digest LIMIT 1"
+        row = self._database.row(sql, prefix=prefix)
+        return bytes(row.digest) if row is not None and bytes(row.digest).startswith(prefix) else None
+
     def valid_key_digests(self) -> frozenset[bytes]:
         """Return the hashes of the API keys that have not been revoked."""
         rows = self._database.rows("SELECT digest FROM api_keys WHERE revoked_at IS NULL")

@@ -13,6 +13,7 @@ from swarm.client.jobs.code_workers import explain_empty_job
 from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode, Role, Status
 from swarm.protocol.alerts import UNSAFE_REPLICATION
+from swarm.protocol.root_proof import RootUnproven
 from swarm.protocol.schedules import SKIP_DESCRIPTIONS
 from swarm.system.text.shell import quote
 from swarm.system.text.sizes import format_bytes
@@ -28,6 +29,9 @@ def check_account(url: str, key: str) -> Iterator[Finding]:
     with Client(url, key, timeout_s=REQUEST_TIMEOUT_S, patience_s=0) as client:
         try:
             account = client.account()
+        except RootUnproven as exc:
+            yield from_error("key", exc)
+            return
         except ApiUnreachable:
             return  # reported by the connectivity check
         except ApiError as exc:

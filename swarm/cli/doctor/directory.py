@@ -21,6 +21,7 @@ from swarm.client.http import ApiHttp, decode_data
 from swarm.errors import ApiError, ApiUnreachable, ConfigurationError, MalformedInput, UntrustedSettings
 from swarm.model import TERMINAL, RefusalCode
 from swarm.protocol.identity import is_locked, read_address, read_private
+from swarm.protocol.root_proof import RootUnproven
 from swarm.protocol.signing import peer_id_from_seed, verify_settings
 from swarm.system.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.system.net.plain_http import secure_url
@@ -162,13 +163,17 @@ def check_worker(home: Home) -> Iterator[Finding]:
         yield wrong("key", "this worker has not joined a swarm", f"swarm-worker LINK --data {home.path}")
         return
     try:
-        with ApiHttp(home.url, home.key, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
+        with ApiHttp(home.url, None, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
             if _is_other_swarm(api, home.key_id):
                 report = wrong if home.is_used else warning
                 message = f"the worker in {home.path} joined a different swarm, which used to be at {api.url}"
                 yield report("key", message, f"to join the current one: swarm-worker LINK --data {home.path}")
                 return
+        with ApiHttp(home.url, home.key, timeout_s=REQUEST_TIMEOUT_S, ca_file=home.ca_file) as api:
             diagnostics = decode_data(api.send("GET", "/v1/standing"), WorkerDiagnostics)
+    except RootUnproven as exc:
+        yield from_error("key", exc)
+        return
     except ApiUnreachable:
         return  # reported by the connectivity check
     except ApiError as exc:

@@ -8,13 +8,17 @@ from __future__ import annotations
 import contextlib
 import http.client
 import socket
+import ssl
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 import httpx
 
 from swarm.system.process.portable import is_readable
+
+Dial = Callable[[], socket.socket]
 
 _READ_BYTES: Final = 8 * 1024 * 1024
 _STREAMED_BYTES: Final = 64 * 1024
@@ -23,9 +27,14 @@ _MAX_IDLE_S: Final = 5.0
 
 
 class LoopbackTransport(httpx.BaseTransport):
-    """One connection to one server, for one request at a time. The extension ``on_connect`` gets each new socket."""
+    """One connection to one server, for one request at a time. The extension ``on_connect`` gets each new socket.
 
-    def __init__(self) -> None:
+    Args:
+        connect: Returns a connection that is ready for requests, given a function that opens a new one.
+    """
+
+    def __init__(self, connect: Callable[[Dial], socket.socket] = lambda dial: dial()) -> None:
+        self._open_connection = connect
         self._socket: socket.socket | None = None
         self._body: _Body | None = None
 
@@ -34,7 +43,8 @@ class LoopbackTransport(httpx.BaseTransport):
         with _converting_errors():
             connection = self._connect(request)
             connection.settimeout(request.extensions["timeout"]["read"])
-            with contextlib.suppress(ConnectionError):  # a server may reject a body before it has all of it
+            # A server may reject a body before it has all of it.
+            with contextlib.suppress(ConnectionError, ssl.SSLEOFError):
                 _send(connection, head, request.read())
             response = http.client.HTTPResponse(connection, method=request.method)
             try:
@@ -61,11 +71,18 @@ class LoopbackTransport(httpx.BaseTransport):
         self._body = None
         if self._socket is None or not is_reusable or is_readable(self._socket):
             self.close()
-            address = (request.url.host, request.url.port or http.client.HTTP_PORT)
-            self._socket = socket.create_connection(address, request.extensions["timeout"]["connect"])
-            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            request.extensions["on_connect"](self._socket)
+            self._socket = self._open_connection(partial(_dial, request))
         return self._socket
+
+
+def _dial(request: httpx.Request) -> socket.socket:
+    timeouts_s = request.extensions["timeout"]
+    address = (request.url.host, request.url.port or http.client.HTTP_PORT)
+    connection = socket.create_connection(address, timeouts_s["connect"])
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.settimeout(timeouts_s["read"])
+    request.extensions["on_connect"](connection)
+    return connection
 
 
 class _Body(httpx.SyncByteStream):

@@ -28,6 +28,12 @@ def to_https(url: str) -> str:
     return parts._replace(scheme="https", netloc=netloc).geturl()
 
 
+def is_plain_loopback(url: str) -> bool:
+    """Return whether a URL is plain HTTP on this machine, where no certificate identifies the server."""
+    parts = urlsplit(url)
+    return parts.scheme == "http" and is_this_machine(parts.hostname or "")
+
+
 def secure_url(url: str) -> str:
     """Return the URL to connect to, which is plain HTTP only on loopback or if the user has opted out."""
     try:

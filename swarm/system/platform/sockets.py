@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import sys
+from pathlib import Path
 from typing import Any, Final
 
 _IS_LINUX: Final = sys.platform == "linux"
 _LINUX_TCP_NOTSENT_LOWAT: Final = 25
+
+
+def identify_loopback() -> str:
+    """Return a text that processes share only if they share a loopback interface. Beyond Linux, it is the host name."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text() + os.readlink("/proc/thread-self/ns/net")
+    except OSError:
+        return socket.gethostname()
 
 
 def set_tcp_cork(connection: Any, *, is_corked: bool) -> None:

@@ -93,21 +93,6 @@ def _parse_failure(url: str, status: int, content: bytes) -> Exception:
     return ApiUnreachable(url, f"received HTTP {status} from a server that is not a swarm root", hint=_proxy_hint(url))
 
 
-async def pin_address(url: str) -> str:
-    """Connect to the server of an ``http`` URL, and return the URL with that server's IP address as its host.
-
-    Raises:
-        ApiUnreachable: No address accepted the connection.
-    """
-    parsed = httpx.URL(url)
-    try:
-        with trio.fail_after(REQUEST_TIMEOUT_S):
-            async with await trio.open_tcp_stream(parsed.host, parsed.port or 80) as stream:
-                return str(parsed.copy_with(host=stream.socket.getpeername()[0]))
-    except (OSError, trio.TooSlowError) as exc:
-        raise unreachable(url, exc) from exc
-
-
 def _proxy_hint(url: str) -> str | None:
     return "the request used the proxy from the environment; NO_PROXY exempts a host" if find_proxy(url) else None
 

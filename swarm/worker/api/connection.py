@@ -119,7 +119,7 @@ class Connection:
         peer = self.member.settings.peer
         if self._session is None or peer is None or peer.id != peer_id:
             raise ApiUnreachable(self.member.url, "there is no session with a root that accepts peer connections")
-        return open_tunnel(self._session.url, self.member.api_key, tls=self.member.trust.context)
+        return open_tunnel(self._session.url, self.member.api_key, trust=self.member.trust)
 
     async def poll(self, request: PollRequest) -> PollResponse | PollRejected:
         """Send a poll and return its response. Only one poll may be in flight.
@@ -226,7 +226,7 @@ class Connection:
                 await run_session(
                     url,
                     self.member.api_key,
-                    tls=self.member.trust.context,
+                    trust=self.member.trust,
                     push=self._on_push,
                     opened=self._on_session_opened,
                     uploading_bytes=lambda: self._uploading_bytes,

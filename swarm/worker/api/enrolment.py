@@ -4,8 +4,7 @@ A swarm's settings are signed, and a join link identifies the signing key. If th
 trusted, logged and saved, and any other key is rejected from then on.
 
 The API key is sent only to trusted URLs (see ``client.root_urls``). If none of them responds at startup, the worker
-enrols again at the link's URL. The new key is only as safe as that URL, because a server there can relay the enrolment
-to the root and read the key from the response. Replayed settings may also list URLs that the root no longer uses.
+enrols again at the link's URL. Anyone can replay the settings, so ``RootTrust`` verifies each connection as well.
 """
 
 from __future__ import annotations
@@ -40,10 +39,10 @@ from swarm.system.net.certificates import WrongSwarmKey, find_tls_error
 from swarm.system.net.diagnosis import diagnose_error
 from swarm.system.net.error_text import is_untrusted
 from swarm.system.net.interfaces import Scope, get_host_scope
-from swarm.system.net.plain_http import secure_url
-from swarm.system.net.urls import is_same, is_this_machine
+from swarm.system.net.plain_http import allows_plain_http, is_plain_loopback, secure_url
+from swarm.system.net.urls import is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
-from swarm.worker.api.calls import call, decode_response, pin_address
+from swarm.worker.api.calls import call, decode_response
 from swarm.worker.api.credentials import Membership, read_membership, read_settings, save_membership, save_settings
 from swarm.worker.api.proxy import create_http_client
 from swarm.worker.api.trust import RootTrust
@@ -82,6 +81,7 @@ _INVITE_HINT: Final = (
 )
 _RESTART_HINT: Final = "the root may also be restarting; if so, try again in a minute"
 _NEEDS_HTTPS: Final = "the root has its own certificate, but this URL is plain HTTP"
+_NEEDS_KEY_ID: Final = "the join link has no key ID by which to verify the root, so its invite was not sent"
 _STALE_CHALLENGE_CODES: Final = frozenset({RefusalCode.CHALLENGE_EXPIRED, RefusalCode.CHALLENGE_USED})
 #: Errors that mean the API key is invalid for every endpoint.
 _INVALID_KEY_CODES: Final = frozenset({RefusalCode.UNAUTHORIZED, RefusalCode.KEY_REVOKED})
@@ -132,10 +132,6 @@ def _postpone_joining(error: ApiError, *, delay_s: float, timeout_s: float) -> f
     return timeout_s
 
 
-def _is_plain_loopback(url: str) -> bool:
-    return not is_https(url) and is_this_machine(urlsplit(url).hostname or "")
-
-
 def _may_trust_first_key(link: JoinLink) -> bool:
     """Return whether a link without a key ID may lead to a root with its own certificate.
 
@@ -179,7 +175,7 @@ class Member:
         url: The current root URL. After joining, it is always a trusted one.
         foreign_url: A URL at which another swarm responded, while no root of this swarm does.
         refusal: The reason, while a newer root refuses this version and the worker awaits an update.
-        trust: Provides the TLS context for each new connection to a root.
+        trust: Verifies each new connection to a root.
     """
 
     settings: Settings
@@ -235,7 +231,7 @@ class Member:
         """Return whether a URL may be used. Plain HTTP cannot verify the swarm key, so only a local link permits it."""
         if self.trust.key_id is None or is_https(url):
             return True
-        return _is_plain_loopback(url) and _is_plain_loopback(self._link.url)
+        return is_plain_loopback(url) and is_plain_loopback(self._link.url)
 
     def _candidate_urls(self) -> list[str]:
         """Return the URLs to fetch settings from, in order of preference."""
@@ -372,6 +368,7 @@ class Member:
                 hint="use a join link with a key ID to verify the root",
             )
         self.settings, self.key_id, self.settings_are_stale = settings, key_id, False
+        self.trust.proof_key_id = key_id
         self.foreign_url = None
         has_moved = url != self.roots.issuer and self.roots.has_left_issuer(settings)
         self.roots.update(settings)
@@ -414,6 +411,7 @@ class Member:
             return False
         settings, key_id = saved
         self.settings, self.key_id, self.api_key, self.settings_are_stale = settings, key_id, member.api_key, True
+        self.trust.proof_key_id = key_id
         self.roots.update(settings)
         self._pin_if_required()
         self.roots.issuer = member.url
@@ -468,7 +466,8 @@ class Member:
                 await self._enrol_and_save(url)
 
     async def _enrol_and_save(self, url: str) -> None:
-        url = await self._choose_enrolment_url(url)
+        if self._link.invite and self._trusted_key() is None and is_plain_loopback(url) and not allows_plain_http():
+            raise UntrustedSettings(_NEEDS_KEY_ID, hint="copy the whole link")
         for attempt in range(MAX_ENROL_ATTEMPTS):
             try:
                 enrolled = await self._enrol(url)
@@ -525,17 +524,6 @@ class Member:
 
     def _needs_local_proof(self, url: str) -> bool:
         return not self._link.invite and is_this_machine(urlsplit(url).hostname or "")
-
-    async def _choose_enrolment_url(self, url: str) -> str:
-        """Return the URL that the local proof covers, and that receives the API key from then on.
-
-        ``localhost`` has several addresses, and another user may listen on one that the root does not use. The name is
-        kept only if a certificate identifies the root, or if the root publishes it and may accept no other.
-        """
-        is_published = any(is_same(url, signed) for signed in self.roots.signed)
-        if self._needs_local_proof(url) and urlsplit(url).scheme == "http" and not is_published:
-            return await pin_address(url)
-        return url
 
     def _prove_local(self, url: str, digest: bytes) -> str | None:
         """Return the proof that replaces an invite on the root's own machine, if it could be of use."""

@@ -5,7 +5,6 @@ A reader runs until the close has finished, because unread messages block pongs.
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
@@ -29,6 +28,7 @@ from swarm.protocol.poll import (
 )
 from swarm.stored_text import read_revocation_reason
 from swarm.wire import MAX_POLL_BYTES, decode, encode
+from swarm.worker.api.trust import RootTrust
 from swarm.worker.api.websocket import QUEUED_MESSAGES, close_websocket, hold_output, open_websocket
 
 Push = WakeUpPush | CancelPush | PausePush | GrantPush
@@ -198,7 +198,7 @@ async def run_session(
     url: str,
     api_key: str,
     *,
-    tls: ssl.SSLContext,
+    trust: RootTrust,
     push: Callable[[Push], None],
     opened: Callable[[Session], None],
     uploading_bytes: Callable[[], int],
@@ -210,7 +210,7 @@ async def run_session(
     Args:
         url: The root's URL.
         api_key: The worker's API key.
-        tls: Verifies the root's certificate.
+        trust: Verifies the root.
         push: Called with each pushed message. It must not block.
         opened: Called with the session when it is ready for polls.
         uploading_bytes: Returns the size of the HTTP uploads in progress, which share the session's uplink.
@@ -220,7 +220,7 @@ async def run_session(
         ApiError: The root rejected this worker.
     """
     async with (
-        open_websocket(url, "/v1/session", api_key, tls=tls, max_bytes=MAX_FRAME_BYTES) as socket,
+        open_websocket(url, "/v1/session", api_key, trust=trust, max_bytes=MAX_FRAME_BYTES) as socket,
         trio.open_nursery() as nursery,
     ):
         session = Session(url, socket, push, uploading_bytes=uploading_bytes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -10,6 +9,7 @@ import trio
 from trio_websocket import ConnectionClosed, WebSocketConnection
 
 from swarm.wire.network import MAX_TUNNEL_MESSAGE_BYTES
+from swarm.worker.api.trust import RootTrust
 from swarm.worker.api.websocket import close_websocket, open_websocket
 
 
@@ -41,12 +41,12 @@ class _Tunnel(trio.abc.Stream):
 
 
 @asynccontextmanager
-async def open_tunnel(url: str, api_key: str, *, tls: ssl.SSLContext) -> AsyncIterator[trio.abc.Stream]:
+async def open_tunnel(url: str, api_key: str, *, trust: RootTrust) -> AsyncIterator[trio.abc.Stream]:
     """Open a stream to the peer of the root at this URL.
 
     Raises:
         ApiUnreachable: The WebSocket could not be opened.
         ApiError: The root rejected this worker.
     """
-    async with open_websocket(url, "/v1/peer", api_key, tls=tls, max_bytes=MAX_TUNNEL_MESSAGE_BYTES) as socket:
+    async with open_websocket(url, "/v1/peer", api_key, trust=trust, max_bytes=MAX_TUNNEL_MESSAGE_BYTES) as socket:
         yield _Tunnel(socket)

@@ -9,7 +9,6 @@ This module works around several pitfalls of trio-websocket:
 
 from __future__ import annotations
 
-import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Final
@@ -25,9 +24,11 @@ from swarm.errors import ApiError, ApiUnreachable
 from swarm.model import RefusalCode
 from swarm.protocol.versions import API_AGENT
 from swarm.system.net.error_text import reason_of
+from swarm.system.net.plain_http import is_plain_loopback
 from swarm.system.net.proxy import find_proxy, proxy_of
 from swarm.system.platform.sockets import set_tcp_cork
 from swarm.worker.api.proxy import request_tunnel
+from swarm.worker.api.trust import RootTrust
 
 CONNECT_TIMEOUT_S: Final = 10.0
 HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -38,7 +39,7 @@ QUEUED_MESSAGES: Final = 64
 
 @asynccontextmanager
 async def open_websocket(
-    url: str, path: str, api_key: str, *, tls: ssl.SSLContext, max_bytes: int
+    url: str, path: str, api_key: str, *, trust: RootTrust, max_bytes: int
 ) -> AsyncIterator[WebSocketConnection]:
     """Open a WebSocket to a path of the root at ``url``. It is closed on exit.
 
@@ -47,7 +48,7 @@ async def open_websocket(
         ApiError: The root rejected this worker.
     """
     parts = urlsplit(url)
-    stream = await _connect(url, parts, tls)
+    stream = await _connect(url, parts, trust)
     try:
         async with trio.open_nursery() as nursery:
             with trio.fail_after(HANDSHAKE_TIMEOUT_S):
@@ -88,18 +89,20 @@ def hold_output(socket: WebSocketConnection, *, is_held: bool) -> None:
         set_tcp_cork(stream.socket, is_corked=is_held)
 
 
-async def _connect(url: str, parts: SplitResult, tls: ssl.SSLContext) -> trio.SocketStream | trio.SSLStream:
+async def _connect(url: str, parts: SplitResult, trust: RootTrust) -> trio.SocketStream | trio.SSLStream:
     host, port = parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
     proxy = proxy_of(proxy_url) if (proxy_url := find_proxy(url)) else None
     stream: trio.SocketStream | trio.SSLStream | None = None
     try:
         with trio.fail_after(CONNECT_TIMEOUT_S):
+            if is_plain_loopback(url):
+                return await trust.connect_on_loopback(url)
             tcp = stream = await trio.open_tcp_stream(*((proxy.host, proxy.port) if proxy else (host, port)))
             if proxy is not None and not await request_tunnel(tcp, proxy, host, port):
                 await trio.aclose_forcefully(tcp)
                 raise NoWebSocket(url, "the proxy refused to open a tunnel")
             if parts.scheme == "https":
-                stream = trio.SSLStream(tcp, tls, server_hostname=host, https_compatible=True)
+                stream = trio.SSLStream(tcp, trust.context, server_hostname=host, https_compatible=True)
                 await stream.do_handshake()
             return stream
     except (OSError, trio.TooSlowError, trio.BrokenResourceError, UnicodeError) as exc:

@@ -10,6 +10,8 @@ from urllib.parse import urlsplit
 import attrs
 
 from swarm.client.address import is_https
+from swarm.client.proof import connect_to_root
+from swarm.system.net.plain_http import is_plain_loopback
 from swarm.system.process.lazy import import_exclusively
 from swarm.wire import Settings
 from swarm.worker.api.connection import Connection
@@ -70,6 +72,7 @@ class Destination:
         address, is_root = ipfs_address(member.settings, member.url)
         if not is_root:
             return IpfsUploader(address, api_key=None, timeout_s=UPLOAD_TIMEOUT_S)
+        connect = functools.partial(connect_to_root, member.url, member.api_key)
         return IpfsUploader(
             url_to_multiaddr(member.url),  # behind a tunnel or a proxy, the root's own address may lead elsewhere
             api_key=member.api_key,
@@ -77,4 +80,5 @@ class Destination:
             is_root=True,
             path=urlsplit(member.url).path,
             key_id=member.trust.key_id if is_https(member.url) else None,
+            connect=connect if is_plain_loopback(member.url) else None,
         )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import re
 from collections.abc import AsyncIterator
@@ -78,6 +79,12 @@ async def test_logout_ends_copies_of_the_cookie_but_no_other_login(tmp_path: Pat
     async with running_api(tmp_path) as restarted:
         assert await get_status(restarted, copied) == 401
         assert await get_status(restarted, kept) == 200
+
+
+async def test_cookie_hides_the_hash_with_which_a_root_proves_itself(tmp_path: Path) -> None:
+    async with running_api(tmp_path) as stage, await log_in(stage, stage.operator.key) as browser:
+        (cookie,) = browser.cookie_jar
+    assert digest_of(stage.operator.key) not in base64.urlsafe_b64decode(cookie.value)
 
 
 async def test_other_keys_are_rejected_with_reason(tmp_path: Path) -> None:

@@ -18,8 +18,7 @@ from swarm.ipfs.cid import raw_cid
 from swarm.ipfs.kubo import IpfsUploader
 from swarm.worker.api.calls import call
 from swarm.worker.outbox.ipfs_address import url_to_multiaddr
-
-KEY = "key-of-alice"
+from tests.fake_api import KEY, answer_challenge
 
 
 @contextlib.contextmanager
@@ -28,7 +27,12 @@ def _server(status: int, location: str | None = None) -> Iterator[tuple[str, lis
     received: list[str | None] = []
 
     class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
         def do_GET(self) -> None:
+            if answer := answer_challenge(self.path, self.connection):
+                self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(answer[1]), answer[1]))
+                return
             self.rfile.read(int(self.headers.get("content-length", 0)))
             received.append(self.headers.get("authorization"))
             self.send_response(status)

@@ -224,6 +224,7 @@ def _list_worker_variables(index_url: str) -> dict[str, str]:
             variables[name] = value
     variables["PYTHONPATH"] = os.pathsep.join(sys.path)
     variables.update(UV_NO_CONFIG="1", UV_PYTHON_DOWNLOADS="never", UV_DEFAULT_INDEX=f"{index_url}/simple")
+    variables["SWARM_PLAIN_HTTP"] = "on"  # the proxy to the root is this agent, which serves no other user
     variables["UV_HTTP_TIMEOUT"] = "1800"  # the index answers only when it has the whole wheel
     return variables
 

@@ -27,6 +27,7 @@ from swarm.protocol.readiness import LEDGER_TIME_HEADER
 from swarm.protocol.signing import sign_settings
 from swarm.protocol.versions import PROTOCOL_RELEASE
 from swarm.wire import EthereumSettings, PeerSettings, Settings, SwarmSettings, encode
+from tests.fake_api import answer_challenge
 
 Doctor = Callable[[str | None], tuple[int, list[str]]]
 #: The API responses for a requester without jobs or schedules.
@@ -53,11 +54,17 @@ def _serve(
     body = encode(sign_settings(secrets.token_bytes(32), encode(settings)))
 
     class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+        disable_nagle_algorithm = True
+
         def date_time_string(self, timestamp: float | None = None) -> str:
             return date or super().date_time_string(timestamp)
 
         def do_GET(self) -> None:
             path = urlsplit(self.path).path
+            if answer := answer_challenge(self.path, self.connection, key="key-of-carol"):
+                self._respond(answer[1], status=answer[0])
+                return
             if "Upgrade" in self.headers:
                 error = {"code": "unauthorized", "message": "no key", "details": {"upgrade": upgrade}}
                 self._respond(json.dumps({"error": error}).encode(), status=401)

@@ -36,6 +36,7 @@ from swarm.wire import Announcement, Hello, decode
 from swarm.worker.api.calls import call
 from swarm.worker.api.connection import MAX_SENT_BYTES, Connection, open_connection
 from swarm.worker.api.enrolment import Member
+from swarm.worker.api.trust import RootTrust
 from tests.fake_api import FakeApi
 from tests.swarm.api_server import StubServer, frame, open_stub_server
 
@@ -330,7 +331,7 @@ async def test_tampered_settings_are_rejected(server: StubServer, alice: Identit
 
 
 async def test_root_key_is_trusted_on_first_use(server: StubServer, alice: Identity, tmp_path: Path) -> None:
-    async with connect(server, alice, tmp_path, link=server.link(with_key=False)):
+    async with connect(server, alice, tmp_path, link=JoinLink(url=server.url)):
         pass
     server.seed = b"\7" * 32
 
@@ -338,6 +339,13 @@ async def test_root_key_is_trusted_on_first_use(server: StubServer, alice: Ident
         async with connect(server, alice, tmp_path, link=server.link(with_key=False)):
             pass
     assert len(server.enrolments) == 1
+
+
+async def test_invite_is_not_sent_without_a_key_id(server: StubServer, alice: Identity, tmp_path: Path) -> None:
+    with pytest.raises(UntrustedSettings, match="its invite was not sent"):
+        async with connect(server, alice, tmp_path, link=server.link(with_key=False)):
+            pass
+    assert server.enrolments == []
 
 
 # ── the session ───────────────────────────────────────────────────────────────────────────────────────────────────
@@ -911,7 +919,7 @@ async def test_untrusted_certificate_does_not_hang_session(alice: Identity, tmp_
             await run_session(
                 server.url,
                 "key",
-                tls=trust_certificates(),
+                trust=RootTrust(trust_certificates()),
                 push=lambda _: None,
                 opened=lambda _: None,
                 uploading_bytes=int,

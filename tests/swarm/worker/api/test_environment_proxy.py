@@ -71,7 +71,12 @@ async def test_session_is_tunnelled_if_the_proxy_allows_it(
         monkeypatch.setenv("HTTP_PROXY", proxy)
         with pytest.raises(NoWebSocket):
             await run_session(
-                "http://root.example", "key", tls=tls, push=lambda _: None, opened=lambda _: None, uploading_bytes=int
+                "http://root.example",
+                "key",
+                trust=RootTrust(tls),
+                push=lambda _: None,
+                opened=lambda _: None,
+                uploading_bytes=int,
             )
 
     assert requests[0].startswith(b"CONNECT root.example:80 ")

@@ -29,6 +29,7 @@ from swarm.system.net.certificates import trust_certificates
 from swarm.wire import encode
 from swarm.wire.base import ROOTS_HEADER
 from swarm.worker.api.session import run_session
+from swarm.worker.api.trust import RootTrust
 from swarm.worker.outbox.ipfs_address import Destination, url_to_multiaddr
 from tests.swarm.api_server import StubServer, open_stub_server, refusal
 from tests.swarm.worker.api.test_client import connect, make_certificate, poll_request
@@ -172,7 +173,7 @@ async def test_reconnection_is_verified(alice: Identity, tmp_path: Path) -> None
             await run_session(
                 root.url,
                 "secret",
-                tls=connection.member.trust.context,
+                trust=connection.member.trust,
                 push=lambda _: None,
                 opened=lambda _: None,
                 uploading_bytes=int,
@@ -279,7 +280,7 @@ async def test_requests_to_sites_do_not_trust_the_swarm_key(tmp_path: Path) -> N
             run_session, root.url, "secret", push=lambda _: None, opened=lambda _: None, uploading_bytes=int
         )
         with pytest.raises(ApiUnreachable, match="unable to get local issuer"):
-            await session(tls=trusted_cas())
+            await session(trust=RootTrust(trusted_cas()))
 
 
 def test_certificate_is_stable_and_valid_at_any_time() -> None:
