@@ -9,7 +9,7 @@ import pytest
 
 from harness.network.netns import new_namespace
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import RootApi, Scene, command, free_port, noop, until
+from harness.scene import PLAIN_HTTP, RootApi, Scene, command, free_port, noop, until
 from harness.services.nginx import nginx_command
 from harness.sites import open_site, reply
 
@@ -58,7 +58,7 @@ def test_crawl_survives_retries_a_pause_a_late_worker_and_a_restart(scene, has_g
     peer = ("--p2p-listen", f"/ip4/127.0.0.1/tcp/{PEER_PORT}", "--public-url", "http://127.0.0.1")
     root = scene.root(*peer, "--allow-private", "on", netns=machine, port=API_PORT)
     options = ("--allow-private", "on", "--want", "off" if has_gossip else "on")
-    alice = scene.worker(root, *options, name="alice", netns=machine)
+    alice = scene.worker(root, *options, name="alice", netns=machine, env=PLAIN_HTTP)
     until(lambda: alice.listing().get("gossip"), "alice to hear gossip")
     if not has_gossip:
         machine.run("nft", "add table inet cut")
@@ -72,7 +72,7 @@ def test_crawl_survives_retries_a_pause_a_late_worker_and_a_restart(scene, has_g
     until(lambda: len(site.requests) > 8, "the burst to end", guard=[crawl])
     (job,) = root.api.call("GET", "/v1/jobs").ok()["items"]
     root.api.call("POST", f"/v1/jobs/{job['id']}/pause", {}).ok()
-    bob = scene.worker(root, *options, name="bob", netns=machine)
+    bob = scene.worker(root, *options, name="bob", netns=machine, env=PLAIN_HTTP)
     root.api.call("POST", f"/v1/jobs/{job['id']}/resume", {}).ok()
     until(lambda: len(site.requests) > 18, "the crawl to resume", guard=[crawl])
     root.kill()
