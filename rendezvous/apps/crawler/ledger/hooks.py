@@ -14,6 +14,7 @@ from rendezvous.ledger.hooks import Handlers, LedgerHooks, one_by_one
 from rendezvous.ledger.models.ops import ChangeRules, Follow
 from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.state.transaction import Transaction
+from swarm.apps.crawler.outputs.columns import COLUMNS_KEY, columns_of
 from swarm.model import CRAWL_KIND, JobId, TaskId
 from swarm.wire import CrawlView, TaskBody
 
@@ -37,7 +38,7 @@ class _PageFollower:
 
 
 class CrawlerHooks(LedgerHooks):
-    """Queues the links of pages, and adds the request options and cookies to grants."""
+    """Queues the links of pages. Adds the request options and cookies to grants, and removes a list's columns."""
 
     link_follower = _PageFollower()
 
@@ -63,6 +64,9 @@ class CrawlerHooks(LedgerHooks):
         cookies.prefetch_cookies(tx, grants)
 
     def extend_grant(self, tx: Transaction, row: TaskRow, task: TaskBody) -> TaskBody:
+        if COLUMNS_KEY in task.meta:
+            _, meta = columns_of(task.meta)
+            task = replace(task, meta=meta)
         return cookies.attach_secrets(tx, row, task)
 
     def sweep(self, tx: Transaction) -> bool:

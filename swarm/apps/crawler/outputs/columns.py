@@ -1,8 +1,10 @@
-"""Extra columns of an input table, carried with each task and merged into its rows.
+"""Extra columns of an input table, kept in the ledger and merged into each task's rows on reading.
 
-They are stored under a reserved key in the task's ``meta``, with one object per input row that has the task's URL. A
-column never overwrites a result field. It is renamed when the input is read or, if the field is not known by then, when
-the row is written.
+They are stored under a reserved key in the task's ``meta``, with one object per input row that has the task's URL. The
+root removes that key from grants, so readers must take ``meta`` from the task and not from its manifest.
+
+A column never overwrites a result field. It is renamed when the input is read or, if the field is not known by then,
+when the row is written.
 """
 
 from __future__ import annotations
