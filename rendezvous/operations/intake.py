@@ -40,7 +40,7 @@ from swarm.system.process.settings import count, switch, text
 log = structlog.get_logger()
 
 #: Options accepted in an intake URL.
-INTAKE_OPTIONS: Final = (*QUEUE_OPTIONS, "owner", "as", "dedupe", "backlog")
+INTAKE_OPTIONS: Final = (*QUEUE_OPTIONS, "owner", "as", "dedupe", "backlog", "trust_all_workers")
 #: Messages that are committed and acknowledged together.
 BATCH_SIZE: Final = 256
 #: The default number of queued tasks at which intake pauses.
@@ -66,6 +66,7 @@ class Intake:
     - ``as``: the job name and namespace of message IDs. Keep it when moving a queue to another Redis.
     - ``dedupe=off``: create a task for every message, even if it repeats an earlier one.
     - ``backlog``: the number of queued tasks at which intake pauses.
+    - ``trust_all_workers=on``: give the keys in URLs to any worker.
 
     Args:
         url: The queue's URL.
@@ -100,6 +101,7 @@ class Intake:
         self._needs_allowance = paid and self._owner != OPERATOR
         self._dedupe: Final = option(url, "dedupe", switch, True)
         self._backlog: Final = option(url, "backlog", count(1, 10_000_000), DEFAULT_BACKLOG)
+        self._trust_all_workers: Final = option(url, "trust_all_workers", switch, False)
         #: The subject of alerts. It includes the server, because queue names are not unique across servers.
         self._subject: Final = f"{queue.name} of {queue.where.shown}"
         #: The number of damaged messages already reported.
@@ -237,6 +239,7 @@ class Intake:
             job_named=False,
             name=self._name[:64],
             tasks=(task,),
+            trust_all_workers=self._trust_all_workers,
             idempotency_key=f"intake:{key}",
             body_digest=hashlib.sha256(delivery.message).digest(),
         )

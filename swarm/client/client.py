@@ -189,7 +189,7 @@ class Client(ScheduleCalls, OpenJobCalls):
             acceptance: ``trust`` (the default), or ``spot-check`` to verify a sample of results before accepting them.
             on_progress: Called after each request with the number of tasks submitted so far.
             trusted_only: Give the job only to workers that the operator trusts. This also applies to tasks added later.
-                Request options with credentials imply it.
+                Credentials in the request options or in a URL imply it.
             trust_all_workers: Give the credentials in these tasks to any worker, unless the job is ``trusted_only``.
             with_task_ids: List the task IDs in the receipt. Without them, memory does not grow with the job.
 

@@ -101,6 +101,28 @@ def test_credentials_are_refused_until_the_roots_user_starts_a_worker(scene: Sce
         assert list_assignees(root, next(client.jobs()).id) == [own.address] * 3
 
 
+def test_volunteer_gets_neither_the_columns_nor_the_key_of_a_list(scene: Scene) -> None:
+    site = scene.closing.enter_context(open_site(PAGES))
+    root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
+    volunteer = scene.worker(root, *LOCAL, "--p2p", "off", name="volunteer")
+    (orders := scene.directory / "orders.csv").write_text(f"url,customer\n{site.url}/a,ada@example.com\n")
+
+    output = scene.directory / "rows.jsonl"
+    scene.swarm("submit", str(orders), "-e", "title=h1::text", "-o", str(output))
+
+    row = json.loads(output.read_text())
+    assert (row["customer"], row["title"]) == ("ada@example.com", "A")
+    with Client(root.url, root.operator_key) as client:
+        assert b"ada@" not in client.content(row["_cid"])
+    assert not any(b"ada@" in file.read_bytes() for file in volunteer.data.rglob("*") if file.is_file())
+
+    orders.write_text(f"url\n{site.url}/a?api_key=hunter2\n")
+    result = run("swarm", "submit", str(orders), env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
+    assert result.returncode == 1
+    assert "a URL's api_key parameter counts as a credential" in result.stderr
+    assert "--trust-all-workers" in result.stderr
+
+
 @pytest.mark.parametrize("admission", ["invite", "open"])
 def test_own_worker_of_an_earlier_release_becomes_trusted_once(scene: Scene, admission: str) -> None:
     root = scene.root("--p2p", "off", "--admission", admission)

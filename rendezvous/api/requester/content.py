@@ -16,6 +16,7 @@ from msgspec import Meta
 from rendezvous.api.http.request import Call, Posted
 from rendezvous.api.resources import ApiServer
 from swarm.content.manifest import decode_manifest
+from swarm.content.url_keys import find_url_key
 from swarm.errors import MalformedInput
 from swarm.ipfs.car import CAR_TYPE, encode_car
 from swarm.ipfs.cid import is_raw, parse_cid
@@ -141,5 +142,5 @@ async def _find_private_manifests(server: ApiServer, owner: str, blocks: Mapping
     if not tasks:
         return []
     foreign = await server.ledger.read(lambda reader: reader.foreign_tasks(list(tasks.values()), owner))
-    private = {view.id for view in foreign if uses_credentials(view)}
+    private = {view.id for view in foreign if uses_credentials(view) or any(map(find_url_key, view.urls))}
     return [cid for cid, task in tasks.items() if task in private]

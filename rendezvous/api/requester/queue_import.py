@@ -184,7 +184,8 @@ def _prepare(line: _Line, job: JobId, families: Families, *, paid: bool) -> Prep
         # The keys of a crawl's pages last as long as the crawl, however short that is.
         if state is None and (too_short := check_task_dedupe_ttl(key.ttl_s, line.task)):
             return too_short
-        task = replace(task, kept_digest=key.digest, dedupe_ttl_s=key.ttl_s, former_key=None)
+        # An exported task may be a discovered link. If it needs trusted workers, its ``requires`` says so.
+        task = replace(task, kept_digest=key.digest, dedupe_ttl_s=key.ttl_s, former_key=None, url_key=None)
     if state is not None:
         task = replace(
             task,

@@ -32,6 +32,7 @@ from rendezvous.ledger.tasks.privacy import needs_trust
 from rendezvous.ledger.tasks.submit import encode_context
 from swarm.content.calls import CODE_KIND, read_bundle
 from swarm.content.login import ANONYMOUS, has_credentials
+from swarm.content.url_keys import find_url_key
 from swarm.errors import MalformedInput
 from swarm.eth.vouchers import MAX_WEI
 from swarm.model import CRAWL_KIND, JobId, Refusal, RefusalCode, Settle
@@ -346,6 +347,7 @@ def prepare(task: NewTask, families: Families, *, job: JobId) -> PreparedTask | 
         dedupe_key=dedupe_key,
         dedupe_ttl_s=dedupe_ttl_s,
         former_key=former_key,
+        url_key=next(filter(None, map(find_url_key, form.urls)), None),
     )
 
 

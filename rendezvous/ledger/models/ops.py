@@ -59,6 +59,8 @@ class PreparedTask(Value, frozen=True, kw_only=True):
     former_key: str | None = None
     #: For an imported task, its last funding generation on the exporting root.
     last_generation: int = 0
+    #: The name of a parameter that holds a key, in a URL that the requester submitted. Discovered links have none.
+    url_key: str | None = None
 
 
 class Submit(Operation["SubmitResult | Refusal"], frozen=True, kw_only=True):

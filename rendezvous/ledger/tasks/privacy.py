@@ -35,4 +35,4 @@ def _find_credential(op: Submit) -> str | None:
     for _, options in filter(None, requests):
         if credential := find_credential(msgspec.json.decode(options, type=RequestOptions)):
             return credential
-    return None
+    return next((f"a URL's {task.url_key} parameter" for task in op.tasks if task.url_key), None)

@@ -39,7 +39,9 @@ if TYPE_CHECKING:
 )
 @click.argument("job")
 @click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--allow-secrets", is_flag=True, help="Publish a job that used credentials or may contain secrets.")
+@click.option(
+    "--allow-secrets", is_flag=True, help="Publish a job that has credentials, a list's columns or possible secrets."
+)
 @ipfs_options
 def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout_s: float) -> None:
     """Pin a finished job's archive on a Kubo node, and print its CID. JOB may also be FILE.car.
@@ -58,7 +60,7 @@ def publish(*, job: str, yes: bool, allow_secrets: bool, ipfs: str, ipfs_timeout
             archive, findings = _write(source, file)
         if findings and not allow_secrets:
             raise ConfigurationError(
-                "\n  ".join([f"{source.name} may contain secrets or private pages:", *findings]),
+                "\n  ".join([f"{source.name} may contain secrets or private data:", *findings]),
                 hint="nothing was published; to publish it anyway, pass --allow-secrets",
             )
         size = format_bytes(os.fstat(file.fileno()).st_size)

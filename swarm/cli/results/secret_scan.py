@@ -10,8 +10,10 @@ from urllib.parse import unquote
 
 import msgspec
 
+from swarm.apps.crawler.outputs.columns import columns_of
+from swarm.content.url_keys import find_possible_key
 from swarm.stored_text import names_proxy
-from swarm.system.text.secrets import ACCESS_TOKEN, find_secret, is_sensitive_name
+from swarm.system.text.secrets import ACCESS_TOKEN, URL_CREDENTIALS, is_sensitive_name
 
 if TYPE_CHECKING:
     from swarm.content.manifest import Manifest, UrlOutcome
@@ -20,12 +22,6 @@ if TYPE_CHECKING:
 
 #: Findings of further kinds are only counted.
 MAX_FINDINGS: Final = 10
-#: Fragments, path parameters and nested names such as ``user[password]`` are searched like a plain query.
-_AS_QUERY: Final = str.maketrans("#;[", "&&&", "]")
-#: An OAuth or one-time code. Country, currency and status codes are shorter. Elsewhere, ``code`` is an ordinary name.
-_CODE_PARAMETER: Final = re.compile(
-    r"[?&](?P<name>(?:(?:o?auth|authorization|access|login|reset|verification|oob)[_-]?)?code)=[^&\s]{6}", re.IGNORECASE
-)
 #: Content delivery networks use these headers to name cache entries.
 _CACHE_HEADER: Final = re.compile("(?:surrogate|cache)-?key", re.IGNORECASE)
 
@@ -36,8 +32,11 @@ class SecretScan:
     def __init__(self) -> None:
         self._counts: Counter[str] = Counter()
         self._examples: dict[str, str] = {}
+        self._columns: set[str] = set()
 
     def inspect_task(self, task: ArchivedTask, manifest: Manifest | None) -> None:
+        input_rows, _ = columns_of(task.meta)
+        self._columns.update(*input_rows)
         for finding in dict.fromkeys(_inspect_task(task, manifest)):
             is_listed = finding in self._counts or len(self._counts) < MAX_FINDINGS
             key = finding if is_listed else "other possible secrets"
@@ -50,6 +49,9 @@ class SecretScan:
             f"{finding}: task {self._examples[finding]}" + (f" and {count - 1} more" if count > 1 else "")
             for finding, count in self._counts.items()
         ]
+        if self._columns:  # no search can tell a customer's name from a product's
+            columns = ", ".join(map(repr, sorted(self._columns)[:MAX_FINDINGS]))
+            lines.append(f"the rows have columns from the URL list, which workers do not get: {columns}")
         if job.trusted_only:
             lines.append("the job was restricted to trusted workers")
         names = dict.fromkeys(_search(msgspec.to_builtins(job)))
@@ -88,11 +90,10 @@ def _inspect_outcome(outcome: UrlOutcome) -> Iterator[str]:
 def _search(value: object) -> Iterator[str]:
     """Yield a description of each possible secret in a JSON value."""
     if isinstance(value, str):
-        query = unquote(value).translate(_AS_QUERY)
-        if name := find_secret(value) or find_secret(query):
+        if URL_CREDENTIALS.search(value) or URL_CREDENTIALS.search(unquote(value)):
+            yield "'credentials'"
+        elif name := find_possible_key(value):
             yield f"'{name}'"
-        elif code := _CODE_PARAMETER.search(query):
-            yield f"'{code['name']}'"
         elif ACCESS_TOKEN.search(value):
             yield "an access token"
     elif isinstance(value, dict):

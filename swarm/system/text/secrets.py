@@ -12,9 +12,12 @@ _SENSITIVE_NAME: Final = (
     r"(?P<name>(?<![\w.-])[\w.-]{0,40}?(?:key|token|secrets?|password\d?|passwd|passphrase|pwd|signature"
     r"|credentials?|session|sess(?:ion)?_?id|authorization|cookies?|jwt|(?<![a-z])(?:pass|auth|sig|sid|[ht]?otp)))"
 )
+URL_CREDENTIALS: Final = compile_lazily(
+    r"(?:postgres(?:ql)?://[^/:@\s]*:|(?<!postgres)(?<!postgresql)://)(?P<value>[^/\s]+)@"
+)
 #: Secrets within other text: a URL's credentials, a query or form parameter, and a JSON string.
 EMBEDDED_SECRETS: Final = (
-    compile_lazily(r"(?:postgres(?:ql)?://[^/:@\s]*:|(?<!postgres)(?<!postgresql)://)(?P<value>[^/\s]+)@"),
+    URL_CREDENTIALS,
     compile_lazily(rf"(?:^|[?&\s]){_SENSITIVE_NAME}=(?P<value>[^&#]+)", re.IGNORECASE),
     compile_lazily(rf'"{_SENSITIVE_NAME}"\s*:\s*"(?P<value>(?:[^"\\]|\\.)+)"', re.IGNORECASE),
 )

@@ -111,6 +111,16 @@ async def test_messages_become_tasks_of_one_job(
         await until(lambda: queue.stats().done == 5, "a later message")
 
 
+@pytest.mark.parametrize(("option", "outcome"), [("", "dead"), ("&trust_all_workers=on", "created")])
+async def test_key_in_a_url_needs_a_trusted_worker(
+    server: RedisServer, name: str, tmp_path: Path, option: str, outcome: str
+) -> None:
+    server.client.lpush(name, "https://a.test/?api_key=hunter2")
+    async with running_api(tmp_path, intake=(f"{server.url}?queue={name}{option}",)) as stage:
+        await until(lambda: stage.server.metrics.counts.get("swarm_intake_total"), "the message")
+        assert outcome_counts(stage) == {outcome: 1}
+
+
 async def test_invalid_messages_become_dead_letters(
     server: RedisServer, name: str, queue: RedisQueue, tmp_path: Path
 ) -> None:

@@ -91,6 +91,7 @@ async def test_invalid_cid_and_worker_role_are_rejected(tmp_path: Path) -> None:
         ({"request": {"headers": {"Accept-Language": "de"}}}, True),
         ({"request": {"headers": {"Authorization": "Bearer tea"}}}, False),
         ({"request": {"cookies": {"session": "tea"}}}, False),
+        ({"tasks": [{"kind": "noop", "urls": ["http://tea.example/?api_key=tea"]}]}, False),
     ],
 )
 async def test_result_fetched_with_credentials_is_hidden_from_other_requesters(

@@ -656,6 +656,7 @@ def test_result_with_cookies_is_never_archived(swarm: Swarm, api: FakeApi, outco
         ({"meta": {"note": "Authorization: Basic hunter2hunter2"}}, {}, "contains an access token"),
         ({}, {"final_url": "http://bob:hunter2@site/"}, "a URL contains 'credentials'"),
         ({"meta": {"_rows": [{"API key": "hunter2"}]}}, {}, "meta or an input column contains 'API key'"),
+        ({"meta": {"_rows": [{"sku": "7", "customer": "hunter2"}]}}, {}, "do not get: 'customer', 'sku'"),
         ({"meta": {"note": "Bearer hunter2hunter2"}}, {}, "meta or an input column contains an access token"),
         ({"detail": "redirects to /?sig=hunter2"}, {}, "an error message contains 'sig'"),
         ({"requires": {"profile": "office"}}, {}, "a worker's profile"),
@@ -680,7 +681,7 @@ def test_possible_secret_stops_publishing(
 
 
 def test_ordinary_codes_do_not_stop_publishing(swarm: Swarm, api: FakeApi, kubo: Kubo) -> None:
-    url = "http://site/?code=DE&zip_code=1234567&barcode=4006381333931&hotpot=1&notp=1"
+    url = "http://site/?code=DE&zip_code=1234567&barcode=4006381333931&hotpot=1&notp=1&key=price&pageToken=CiAKGjBp"
     job = finish_with(swarm, api, {"urls": [url], "meta": {"code": "TEA-00017"}})
 
     assert swarm("publish", job, "--yes", "--ipfs", kubo.multiaddr).code == 0
