@@ -27,7 +27,7 @@ from swarm.client.joins import join_batches
 from swarm.client.open_jobs import OpenJobCalls
 from swarm.client.results import MAX_CONTENT_BYTES, Receipt, Result
 from swarm.client.schedules import ScheduleCalls
-from swarm.client.submissions import build_headers, common_fields, new_job_fields, split_tasks
+from swarm.client.submissions import build_headers, common_fields, may_have_credentials, new_job_fields, split_tasks
 from swarm.content.calls import CODE_KIND
 from swarm.errors import MalformedInput
 from swarm.ipfs import walk
@@ -204,12 +204,14 @@ class Client(ScheduleCalls, OpenJobCalls):
         token = token or uuid.uuid4().hex
         ids: list[TaskId] = []
         warnings: dict[str, None] = {}
-        common = common_fields(request=request, trusted_only=trusted_only, trust_all_workers=trust_all_workers)
         created = submitted = 0
         job_fields = new_job_fields(
             name=name, budget_wei=budget_wei, settle=settle, crawl=crawl, on_drop=on_drop, acceptance=acceptance
         )
         for number, (chunk, has_more) in enumerate(split_tasks(tasks)):
+            # A list that was refused at a later URL's key must resume, not start again, if this option is added.
+            is_shared = trust_all_workers and (request is not None or may_have_credentials(chunk))
+            common = common_fields(request=request, trusted_only=trusted_only, trust_all_workers=is_shared)
             extra = job_fields if job is None else {}
             body = encode({"tasks": chunk, "job": job, **extra, **common})
             headers = build_headers(token, number, body, has_more=has_more)

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.task_names import get_naming
+from swarm.content.url_keys import find_url_key
 from swarm.errors import MalformedInput
 from swarm.model import Settle
 from swarm.wire import (
@@ -53,6 +54,17 @@ def common_fields(*, request: RequestOptions | None, trusted_only: bool, trust_a
     """Return the fields that every submission of a job repeats. Idempotency keys depend on their encoding."""
     fields = {"request": request, "trusted_only": trusted_only, "trust_all_workers": trust_all_workers}
     return {key: value for key, value in fields.items() if value}
+
+
+class _EncodedTask(msgspec.Struct, frozen=True):
+    urls: tuple[str, ...] = ()
+    request: dict[str, Any] | None = None
+
+
+def may_have_credentials(chunk: Iterable[msgspec.Raw]) -> bool:
+    """Return whether any of these tasks has request options, or a key in a URL."""
+    tasks = (msgspec.json.decode(task, type=_EncodedTask) for task in chunk)
+    return any(task.request is not None or any(map(find_url_key, task.urls)) for task in tasks)
 
 
 def chunks(tasks: Iterable[NewTask]) -> Iterator[list[msgspec.Raw]]:

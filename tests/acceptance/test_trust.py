@@ -14,6 +14,7 @@ from harness.preloaded import run
 from harness.scene import Root, Scene, until
 from harness.sites import open_site, reply
 from swarm.client import Client
+from swarm.wire import MAX_TASKS_PER_SUBMISSION
 
 pytestmark = pytest.mark.slow
 
@@ -101,7 +102,7 @@ def test_credentials_are_refused_until_the_roots_user_starts_a_worker(scene: Sce
         assert list_assignees(root, next(client.jobs()).id) == [own.address] * 3
 
 
-def test_volunteer_gets_neither_the_columns_nor_the_key_of_a_list(scene: Scene) -> None:
+def test_volunteer_does_not_get_the_columns_of_a_list(scene: Scene) -> None:
     site = scene.closing.enter_context(open_site(PAGES))
     root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
     volunteer = scene.worker(root, *LOCAL, "--p2p", "off", name="volunteer")
@@ -116,11 +117,21 @@ def test_volunteer_gets_neither_the_columns_nor_the_key_of_a_list(scene: Scene) 
         assert b"ada@" not in client.content(row["_cid"])
     assert not any(b"ada@" in file.read_bytes() for file in volunteer.data.rglob("*") if file.is_file())
 
-    orders.write_text(f"url\n{site.url}/a?api_key=hunter2\n")
-    result = run("swarm", "submit", str(orders), env={"SWARM_URL": root.url, "SWARM_KEY": root.operator_key})
-    assert result.returncode == 1
-    assert "a URL's api_key parameter counts as a credential" in result.stderr
-    assert "--trust-all-workers" in result.stderr
+
+def test_list_that_was_refused_at_a_late_key_resumes(scene: Scene) -> None:
+    root = scene.root("--p2p", "off")
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "XDG_STATE_HOME": str(scene.directory)}
+    queries = [*(f"page={number}" for number in range(MAX_TASKS_PER_SUBMISSION)), "api_key=hunter2"]
+    (urls := scene.directory / "urls.txt").write_text("".join(f"http://127.0.0.1:1/?{query}\n" for query in queries))
+
+    refused = run("swarm", "submit", str(urls), "--detach", env=env)
+    assert refused.returncode == 1
+    assert "a URL's api_key parameter counts as a credential" in refused.stderr
+    assert "--trust-all-workers" in refused.stderr
+
+    assert run("swarm", "submit", str(urls), "--detach", "--trust-all-workers", env=env).returncode == 0
+    with Client(root.url, root.operator_key) as client:
+        assert [(job.total, job.trusted_only) for job in client.jobs()] == [(len(queries), False)]
 
 
 @pytest.mark.parametrize("admission", ["invite", "open"])
