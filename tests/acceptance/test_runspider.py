@@ -332,3 +332,36 @@ def test_only_a_spiders_own_cookie_needs_a_trusted_worker(scene: Scene, tmp_path
 
         finish(start(root, tmp_path, *arguments, "--trust-all-workers"))
         assert "sid=hunter2" in site.requests[-1].headers["cookie"]
+
+
+LINK_SPIDER = """
+import scrapy
+
+class Links(scrapy.Spider):
+    name = "links"
+
+    async def start(self):
+        yield scrapy.Request(self.url)
+
+    def parse(self, response):
+        yield {"url": response.url}
+        yield from response.follow_all(css="a")
+"""
+
+
+def test_only_a_key_in_a_start_url_needs_a_trusted_worker(scene: Scene, tmp_path: Path) -> None:
+    options = ("--p2p", "off", "--allow-private", "on")
+    root = scene.root(*options, "--host-rate", "0")
+    scene.worker(root, *options, name="volunteer")
+    (spider := tmp_path / "links.py").write_text(LINK_SPIDER)
+    pages = {
+        "/": reply(b"", status=302, headers={"Location": "/list?api_key=redirect"}),
+        "/list?api_key=redirect": reply(b"<a href='/tea?api_key=link'>Tea</a>", headers=HTML),
+        "/tea?api_key=link": reply(b"<p>tea</p>", headers=HTML),
+    }
+    with open_site(pages) as site:
+        log = finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/?api_key=own"), code=1)
+        assert "a URL's api_key parameter counts as a credential" in " ".join(log.split())
+
+        finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/"))
+        assert site.requests[-1].target == "/tea?api_key=link"

@@ -27,6 +27,7 @@ from swarm.client.client import Client
 from swarm.client.open_jobs import ExchangeResponse
 from swarm.content.credentials import find_credential
 from swarm.content.request_options import is_reserved_header
+from swarm.content.url_keys import find_url_key
 from swarm.errors import MalformedInput, SwarmError
 from swarm.model import JobId, Reason, Status, is_retryable
 from swarm.system.net.interruption import ThreadGroup
@@ -68,6 +69,8 @@ class _Request(msgspec.Struct, tag="request"):
     headers: dict[str, str]
     proxy: str | None
     needs_browser: bool
+    #: No response has led to this request, so a key in its URL is the spider's own.
+    is_start: bool
     #: Descriptions of overruled meta keys.
     notes: list[str]
 
@@ -229,6 +232,8 @@ class Bridge:
                 self._deliveries.put(self._record_failure(message.key, message.url, _BAD_REQUEST, str(exc)))
                 continue
             self._credentials.record_request(task.request)
+            if message.is_start and find_url_key(message.url):
+                self._credentials.are_sent = True
             with self._lock:
                 if (view := self._stored.pop(message.key, None)) is None:
                     self._waiting[message.key] = task

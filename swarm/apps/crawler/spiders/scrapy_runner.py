@@ -329,6 +329,7 @@ def _describe_request(request: Request) -> dict[str, Any]:
         "method": request.method,
         "headers": headers,
         "proxy": proxy or None,
+        "is_start": not request.meta.get("depth") and "redirect_urls" not in request.meta,
         "needs_browser": bool(request.meta.get("playwright")),
         "notes": [f"meta['{key}'] is overruled: {why}" for key, why in _REPLACED_META.items() if request.meta.get(key)],
     }
