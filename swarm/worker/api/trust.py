@@ -37,7 +37,7 @@ class RootTrust:
         self.context = trust_swarm_key(key_id)
         self.key_id = key_id
 
-    async def connect_on_loopback(self, url: str) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
+    async def connect_on_loopback(self, url: str) -> trio.SocketStream | trio.SSLStream:
         """Return a connection to a plain loopback URL that may carry secrets (see ``swarm.protocol.root_proof``).
 
         Raises:
@@ -81,7 +81,7 @@ async def _exchange(stream: trio.SocketStream, request: bytes) -> tuple[bytes, b
     raise trio.BrokenResourceError("the server disconnected, or sent an invalid response")
 
 
-async def _start_tls(url: str, key_id: str) -> trio.SSLStream[trio.SocketStream]:
+async def _start_tls(url: str, key_id: str) -> trio.SSLStream:
     from swarm.protocol.root_certificate import trust_swarm_key  # slow to import
 
     async with contextlib.AsyncExitStack() as cleanup:
