@@ -13,7 +13,7 @@ from swarm import __version__
 from swarm.model import AGENT
 
 #: The last release that changed the protocol. Raising it stops every earlier worker until it is upgraded.
-PROTOCOL_RELEASE: Final = "0.8.0"
+PROTOCOL_RELEASE: Final = "0.9.0"
 #: The ``User-Agent`` of every request to a root.
 API_AGENT: Final = f"{AGENT}/{__version__}"
 
