@@ -199,7 +199,7 @@ def test_only_unhandled_download_errors_make_a_run_incomplete(root: Root, tmp_pa
         finish(start(root, tmp_path, *choose_downloads("harmless", site.url, output)))
         log = finish(start(root, tmp_path, *choose_downloads("failures", site.url, output)), code=4)
 
-    assert "2 download errors that no errback handled" in log
+    assert "3 download errors that no errback handled" in log
     assert "1 request failed: connect" in log
 
 

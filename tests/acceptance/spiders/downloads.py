@@ -36,6 +36,7 @@ class DownloadsSpider(scrapy.Spider):
     def request_failures(self, response):
         yield from response.follow_all(["/page", "/hangs-up", "gopher://127.0.0.1/"])
         yield response.follow("/empty", meta={"body_file": f"{self.directory}/missing/empty"})
+        yield response.follow("/moved", meta={"redirect_ttl": 0})
 
     def parse(self, response):
         item = {"path": response.url.removeprefix(self.site), "handler": response.meta.get("download_handler")}

@@ -40,6 +40,7 @@ from scrapy.cmdline import execute
 from scrapy.core.downloader.handlers import DownloadHandlers
 from scrapy.crawler import Crawler
 from scrapy.downloadermiddlewares import httpproxy
+from scrapy.downloadermiddlewares.redirect import BaseRedirectMiddleware
 from scrapy.http import Headers, Response
 from scrapy.responsetypes import responsetypes
 from scrapy.settings import SETTINGS_PRIORITIES, BaseSettings
@@ -235,18 +236,31 @@ class Connection:
     def _watch_download_errors(self, sender: Any) -> None:
         """Count the download errors that no errback handles. Scrapy has no signal for them, but formats each one.
 
-        That leaves out the requests that it drops on purpose with ``IgnoreRequest``, such as those to other sites.
+        That leaves out the requests that it drops with ``IgnoreRequest``. Most are dropped on purpose, such as those to
+        other sites, but a request with too many redirects is a lost page.
         """
         format_error = sender.logformatter.download_error
+        redirect = BaseRedirectMiddleware._redirect
 
         def record_error(failure: Any, request: Request, *arguments: Any, **options: Any) -> Any:
             if failure.value not in self._swarm_errors:
-                count, example = self._download_errors
-                error = f"{request.url}: {failure.type.__name__}: {failure.getErrorMessage()}"
-                self._download_errors = count + 1, example or error
+                self._record_download_error(request, failure.value)
             return format_error(failure, request, *arguments, **options)
 
+        def follow_redirect(middleware: Any, redirected: Request, request: Request, *arguments: Any) -> Any:
+            try:
+                return redirect(middleware, redirected, request, *arguments)
+            except exceptions.IgnoreRequest as exc:
+                if request.errback is None:
+                    self._record_download_error(request, exc)
+                raise
+
         sender.logformatter.download_error = record_error
+        BaseRedirectMiddleware._redirect = follow_redirect  # type: ignore[method-assign,assignment]
+
+    def _record_download_error(self, request: Request, error: BaseException) -> None:
+        count, example = self._download_errors
+        self._download_errors = count + 1, example or f"{request.url}: {type(error).__name__}: {error}"
 
     def _record_feed_error(self, record: logging.LogRecord) -> bool:
         """Count an error of a feed export, which Scrapy only logs. As a logging filter, keep every record."""
