@@ -1,8 +1,7 @@
 """The rule that a run with new gaps or doubts must not replace an output with fewer whole rows.
 
-Outputs have no place for a verdict, so this machine keeps a marker for each output that it writes. One line identifies
-the content, one has the run's gaps, and one has its doubts. An output without a marker is assumed to have no gaps. Its
-doubts are unknown, and many sites always give some, so none counts as new.
+Outputs have no place for a verdict, so this machine keeps a marker for each output that such a run wrote.
+One line identifies the content, one has the gaps, and one has the doubts. Any other output is assumed to have neither.
 """
 
 from __future__ import annotations
@@ -33,10 +32,10 @@ DOUBT_GROWTH: Final = 2
 
 
 class _Marker(NamedTuple):
-    """The counts of an output's gaps and doubts, each None if unknown. Releases up to 0.8.0 recorded no doubts."""
+    """The counts of an output's gaps and doubts, which earlier releases did not all record."""
 
-    gaps: dict[str, int] | None = None
-    doubts: dict[str, int] | None = None
+    gaps: Mapping[str, int] = {}
+    doubts: Mapping[str, int] = {}
 
 
 def list_repeated_gaps(target: Target, report: JobReport, identify: Identify) -> list[JobFinding]:
@@ -47,13 +46,13 @@ def list_repeated_gaps(target: Target, report: JobReport, identify: Identify) ->
 
 
 def list_new_doubts(target: Target, report: JobReport, identify: Identify) -> list[JobFinding]:
-    """Return a run's doubts that the run which wrote an output is known not to have had, or to have had far less."""
+    """Return a run's doubts that the run which wrote an output did not have, or had far less often."""
     doubts = report.select(Severity.DOUBT)
-    marker = _read_marker(target, identify) if doubts else None
-    if marker is None or marker.doubts is None:
+    if not doubts:
         return []
-    counts = _count_doubts(report)
-    return [doubt for doubt in doubts if counts[doubt.code] > DOUBT_GROWTH * marker.doubts.get(doubt.code, 0)]
+    before = Counter((_read_marker(target, identify) or _Marker()).doubts)
+    after = _count_doubts(report)
+    return [doubt for doubt in doubts if after[doubt.code] > DOUBT_GROWTH * before[doubt.code]]
 
 
 def _count_doubts(report: JobReport) -> Counter[str]:
@@ -104,10 +103,9 @@ def list_skippable_tasks(
             started.touch()
     except OSError:  # without the marker, every result is read again
         return frozenset()
-    if has_previous or not started.exists():
-        return frozenset()
-    marker = _read_marker(target, identify)
-    return known if marker is None or (marker.gaps == {} and not marker.doubts) else frozenset()
+    if started.exists() and not has_previous and _read_marker(target, identify) is None:
+        return known
+    return frozenset()
 
 
 def check_rows(target: Target, before: int, rows: Iterable[Mapping[str, Any]]) -> None:
@@ -132,16 +130,14 @@ def describe_kept_output(name: str, reason: str) -> BadRun:
     return BadRun(f"{name} was not changed because this run may lack data, and {reason}")
 
 
-def record_verdict(target: Target, report: JobReport, identify: Identify, *, is_resumed: bool = False) -> None:
-    """Remember the gaps and doubts of an output that has just been written. A resumed export has not seen them all."""
-    with contextlib.suppress(OSError):  # the state directory may be read-only
-        if (identity := identify()) is None:
+def record_verdict(target: Target, report: JobReport, identify: Identify) -> None:
+    """Remember the gaps and doubts of an output that has just been written."""
+    doubts = _count_doubts(report)
+    with contextlib.suppress(OSError):  # the state directory may be read-only, and an unmarked output is protected
+        if (report.is_complete and not doubts) or (identity := identify()) is None:
             _locate_marker(target).unlink()
-            return
-        doubts: dict[str, int] | None = _count_doubts(report)
-        if is_resumed:  # if the same rows were exported before, that export saw their doubts
-            doubts = (_read_marker(target, identify) or _Marker()).doubts
-        _locate_marker(target).write_text(f"{identity}\n{json.dumps(_count_gaps(report))}\n{json.dumps(doubts)}")
+        else:
+            _locate_marker(target).write_text(f"{identity}\n{json.dumps(_count_gaps(report))}\n{json.dumps(doubts)}")
 
 
 def _locate_marker(target: Target) -> Path:

@@ -210,7 +210,7 @@ def write_output(
         if decision is Replacement.ALL_FAILED:
             return None
         written = writer.finish(may_shrink=decision is Replacement.ALLOWED)
-        record_verdict(target, report, writer.identify, is_resumed=builder.is_resumed)
+        record_verdict(target, report, writer.identify)
     return written
 
 

@@ -107,11 +107,6 @@ class ReportBuilder:
         self._inspected: list[JobFinding] = []
         self._has_read_samples = False
 
-    @property
-    def is_resumed(self) -> bool:
-        """True if some results came without their content, so that the report may lack doubts about them."""
-        return self._totals.is_resumed
-
     @cached_property
     def _seen(self) -> DiskSet[Any]:
         """The names of files, and the digests of joined rows."""

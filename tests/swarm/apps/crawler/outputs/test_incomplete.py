@@ -94,16 +94,14 @@ def test_an_output_is_protected_from_doubts_that_its_previous_run_did_not_have(o
 
 
 @pytest.mark.parametrize("gaps", [[], [PARTIAL_ROWS.create()]], ids=["no marker", "marker with gaps"])
-def test_doubts_that_an_earlier_release_did_not_record_are_not_new(gaps, tmp_path):
+def test_an_output_of_an_earlier_release_is_protected_from_doubts(gaps, tmp_path):
     write("trees.csv", "1", [OAK, ELM, FIR], report_gaps(*gaps))
-    (marker,) = tmp_path.rglob("*.incomplete")
-    marker.write_text(f'{(tmp_path / "trees.csv").stat().st_size}\n{{"results:partial_rows:0": 1}}')
-    if not gaps:
-        marker.unlink()
+    for marker in tmp_path.rglob("*.incomplete"):
+        marker.write_text(f'{(tmp_path / "trees.csv").stat().st_size}\n{{"results:partial_rows:0": 1}}')
 
-    assert write("trees.csv", "2", [OAK, ELM], report_gaps(*gaps, BARE_PAGES.create())) == 2
-    with pytest.raises(BadRun, match="replace 2 rows with 1"):
-        write("trees.csv", "3", [OAK], report_gaps(*gaps, SCRIPT_PAGES.create()))
+    with pytest.raises(BadRun, match="replace 3 rows with 2"):
+        write("trees.csv", "2", [OAK, ELM], report_gaps(*gaps, BARE_PAGES.create()))
+    assert write("trees.csv", "3", [OAK, ELM], report_gaps(*gaps)) == 2
 
 
 def end_pagination(page):
