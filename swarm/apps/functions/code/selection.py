@@ -108,14 +108,12 @@ class Selection:
         if not source.is_dir():  # the user has named it by itself
             self._add(source.relative_to(root), source)
             return
+        if reason := self._check(source, root):
+            raise ConfigurationError(f"{source} cannot be included, because {reason}", hint=_PUT_HINT)
         directory = SentDirectory(source, named)
         self._left_out.update((source / name, reason) for name, reason in directory.withheld.items())
-        files = list(filter(Path.is_file, map(source.joinpath, sorted(directory.members))))
-        ignored = {file for file in files if self._is_ignored(file, root)}
-        if len(ignored) == len(files):  # Git ignores the directory as a whole, and the user has named it
-            ignored.clear()
-        for file in files:
-            if file in ignored:
+        for file in filter(Path.is_file, map(source.joinpath, sorted(directory.members))):
+            if self._is_ignored(file, root):
                 self._left_out[file] = _IGNORED
             else:
                 self._add(file.relative_to(root), file)

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import list_secrets
-from swarm.apps.functions.privacy.names import check_directory, check_private
+from swarm.apps.functions.privacy.names import check_directory, check_private, is_password_store
 from swarm.content.layout import Layout, find_root
 from swarm.errors import ConfigurationError
 from swarm.ipfs.file_archive import MAX_MEMBERS, Entry, build_entry
@@ -144,7 +144,7 @@ def _is_listed(layout: Layout, path: str) -> bool:
     if root is None or not os.path.exists(path):
         return False
     while path != root:
-        if check_private(os.path.basename(path)) or check_directory(path):
+        if check_private(os.path.basename(path)) or check_directory(path) or is_password_store(path):
             return False
         path = os.path.dirname(path)
     return check_directory(root) is None

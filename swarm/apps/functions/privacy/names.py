@@ -62,7 +62,9 @@ def check_directory(path: str) -> str | None:
 
 
 def check_named(path: str) -> str | None:
-    """Return why a directory stays even if the user names it, as ``.ssh`` does, or None."""
+    """Return why a directory stays even if the user names it, as ``.ssh`` and ``secrets/prod`` do, or None."""
+    if any(map(is_credential_name, show_path(path).split("/"))):
+        return CREDENTIALS
     reason = check_private(os.path.basename(path))
     return check_directory(path) if reason in (None, HIDDEN) else reason
 

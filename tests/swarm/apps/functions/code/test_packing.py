@@ -132,7 +132,7 @@ def test_files_in_hidden_directories_are_not_sent(project):
     write_files(project, {"job.py": "", ".aws/credentials": "", "data/table.csv": ""})
     (project / "data" / "link").symlink_to(project / ".aws" / "credentials")
     assert list_paths(collect(project, {}, "data")) == ["data/table.csv", "job.py"]
-    with pytest.raises(ConfigurationError, match="it may have credentials"):
+    with pytest.raises(ConfigurationError, match="it is hidden"):
         collect(project, {}, ".aws")
 
 
@@ -221,7 +221,7 @@ def test_a_module_with_a_password_is_sent_only_if_it_is_named(project):
     files = {"job.py": "import config", "config.py": "PASSWORD = 'Xk29fjQp7Lq'", "secrets/db.txt": ""}
     assert list_paths(collect(project, files)) == ["job.py"]
     assert list_paths(collect(project, {}, "config.py")) == ["config.py", "job.py"]
-    with pytest.raises(ConfigurationError, match="secrets cannot be sent, because it may have credentials"):
+    with pytest.raises(ConfigurationError, match="secrets cannot be included, because it may have credentials"):
         collect(project, {}, "secrets")
 
 
@@ -252,14 +252,8 @@ def test_links_and_global_rules_count_in_another_users_repository(project, monke
     rules = {".gitignore": "private", "../config/git/ignore": "_conversion.py\ndata/"}
     bundle = collect(project, {"job.py": "import app, private", **files, **rules})
     assert list_paths(bundle) == ["app/__init__.py", "job.py"]
-
-
-@pytest.mark.git
-@pytest.mark.parametrize("rules", [{".gitignore": "data/"}, {".gitignore": "data/*"}, {"data/.gitignore": "*"}])
-def test_a_directory_that_git_ignores_as_a_whole_can_be_included(project, rules):
-    git(project, "init")
-    files = dict.fromkeys(("job.py", "data/a/b.csv", "data/.DS_Store", "data/.bash_history"), "")
-    assert list_paths(collect(project, files | rules, "data")) == ["data/a/b.csv", "job.py"]
+    with pytest.raises(ConfigurationError, match="data cannot be included, because Git ignores it"):
+        collect(project, {}, "data")
 
 
 def test_a_link_in_an_included_directory_needs_its_target_to_be_included(project):

@@ -65,7 +65,16 @@ def test_a_path_that_is_named_too_is_sent(tmp_path):
     assert ".tool" in directory.members
 
 
-@pytest.mark.parametrize("file", [".ssh/known_hosts", "env/pyvenv.cfg", "__pycache__/a.pyc"])
+def test_a_link_does_not_send_a_file_whose_name_withholds_it(tmp_path):
+    write_files(tmp_path, {"data/passwords.csv": ""})
+    Path("data/latest.csv").symlink_to("passwords.csv")
+
+    assert list(SentDirectory(Path("data")).withheld) == ["latest.csv", "passwords.csv"]
+
+
+@pytest.mark.parametrize(
+    "file", [".ssh/known_hosts", "secrets/prod/db.txt", ".aws/sso/cache/a.json", "env/pyvenv.cfg", "__pycache__/a.pyc"]
+)
 def test_a_private_directory_is_refused_even_if_it_is_named(tmp_path, file):
     write_files(tmp_path, {file: ""})
     with pytest.raises(ConfigurationError, match="cannot be sent, because"):
