@@ -513,6 +513,13 @@ def test_a_new_doubt_protects_an_output(swarm, client, site, name):
     assert read_output(name) != before
 
 
+def test_a_much_greater_shortfall_is_a_new_doubt(swarm, site):
+    for rows, code in ((50, 0), (10, 6)):
+        fill_list(site, rows, 60)
+        assert swarm("crawl", site.url, *FIELDS, "-o", "a.csv").code == code
+    assert Path("a.csv").read_text().count("Tree") == 50
+
+
 def test_a_new_doubt_withholds_a_delivery(swarm, client, root, site):
     def deliver(rows):
         fill_list(site, rows, 60)

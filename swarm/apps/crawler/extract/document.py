@@ -25,7 +25,7 @@ _SHADOW_HOSTS: Final = frozenset(
     "article aside blockquote body div footer h1 h2 h3 h4 h5 h6 header main nav p section span".split()  # noqa: SIM905
 )
 _NESTED_DOCUMENTS: Final = "iframe[srcdoc], template[shadowrootmode]"
-#: The end of a comment that text follows.
+#: The end of a comment that text follows, or a ``<wbr>``.
 _TEXT_AFTER_DIVIDER: Final = re.compile(r"-->\s*+[^<]|<(?i:wbr)\b")
 
 

@@ -263,11 +263,11 @@ LOAD_MORE: Final = _doubt(
 SCROLL_FOR_MORE: Final = _doubt(
     "scroll_for_more", "scrolling may load more rows on {url}", "to load them, use `--render {mode} --scroll 1000`"
 )
+#: Its count is the number of missing rows, so that a greater loss is a greater doubt.
 PRINTED_TOTAL: Final = _doubt(
     "printed_total",
-    "the job has {count}, but {url} shows a total of {total}",
+    "the job has {rows}, but {url} shows a total of {total}",
     "`swarm try --render always` may find the list's button or JSON source",
-    "row",
 )
 FOREIGN_SITEMAP: Final = _doubt(
     "foreign_sitemap",

@@ -24,6 +24,7 @@ from swarm.apps.crawler.links.patterns import FEW_PAGES, is_unrelated, url_patte
 from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.siblings import MAX_SAMPLE_BYTES, SiblingIndex
 from swarm.content.outlinks import Outlinks
+from swarm.system.text.counts import number_of
 
 if TYPE_CHECKING:
     from swarm.apps.crawler.reports.templates import Templates
@@ -166,7 +167,8 @@ class PageSamples:
                 yield catalog.SCROLL_FOR_MORE.create(url=url, mode=mode)
             total = _read_total(page, size)
             if self._rows < total and not spec.get("ignore_total"):
-                yield catalog.PRINTED_TOTAL.create(self._rows, url=url, total=f"{total:,}")
+                rows = number_of(self._rows, "row")
+                yield catalog.PRINTED_TOTAL.create(total - self._rows, rows=rows, url=url, total=f"{total:,}")
 
     def _find_lists(self, hints: Mapping[Cid, PageHints], siblings: SiblingIndex) -> Iterator[_List]:
         """Yield the lists of rows, and the lists of links to items unless other pages have those links and more."""
