@@ -339,12 +339,13 @@ import scrapy
 
 class Links(scrapy.Spider):
     name = "links"
+    custom_settings = {"ITEM_PIPELINES": {"scrapy.pipelines.files.FilesPipeline": 1}}
 
     async def start(self):
         yield scrapy.Request(self.url)
 
     def parse(self, response):
-        yield {"url": response.url}
+        yield {"url": response.url, "file_urls": [response.urljoin("/tea.pdf?api_key=file")]}
         yield from response.follow_all(css="a")
 """
 
@@ -357,11 +358,12 @@ def test_only_a_key_in_a_start_url_needs_a_trusted_worker(scene: Scene, tmp_path
     pages = {
         "/": reply(b"", status=302, headers={"Location": "/list?api_key=redirect"}),
         "/list?api_key=redirect": reply(b"<a href='/tea?api_key=link'>Tea</a>", headers=HTML),
+        "/tea.pdf?api_key=file": reply(b"%PDF-1.7"),
         "/tea?api_key=link": reply(b"<p>tea</p>", headers=HTML),
     }
     with open_site(pages) as site:
         log = finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/?api_key=own"), code=1)
         assert "a URL's api_key parameter counts as a credential" in " ".join(log.split())
 
-        finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/"))
-        assert site.requests[-1].target == "/tea?api_key=link"
+        finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/", "-s", f"FILES_STORE={tmp_path}/files"))
+        assert {request.target for request in site.requests} >= pages.keys()

@@ -42,6 +42,7 @@ from scrapy.crawler import Crawler
 from scrapy.downloadermiddlewares import httpproxy
 from scrapy.downloadermiddlewares.redirect import BaseRedirectMiddleware
 from scrapy.http import Headers, Response
+from scrapy.http.request import NO_CALLBACK
 from scrapy.responsetypes import responsetypes
 from scrapy.settings import SETTINGS_PRIORITIES, BaseSettings
 from scrapy.utils.defer import maybe_deferred_to_future
@@ -343,7 +344,7 @@ def _describe_request(request: Request) -> dict[str, Any]:
         "method": request.method,
         "headers": headers,
         "proxy": proxy or None,
-        "is_start": not request.meta.get("depth") and "redirect_urls" not in request.meta,
+        "is_start": _is_start_request(request),
         "needs_browser": bool(request.meta.get("playwright")),
         "notes": [f"meta['{key}'] is overruled: {why}" for key, why in _REPLACED_META.items() if request.meta.get(key)],
     }
@@ -357,6 +358,15 @@ def _add_credentials(proxy: str, credentials: bytes) -> str:
         except UnicodeDecodeError:
             credentials = credentials.decode("latin-1").encode()
     return proxy.replace("://", f"://{quote(credentials, safe=':')}@", 1)
+
+
+def _is_start_request(request: Request) -> bool:
+    """Return whether no page has led to a request. A link or a redirect may inherit its start request's meta."""
+    if request.meta.get("depth") or "redirect_urls" in request.meta:
+        return False
+    if scrapy.version_info >= (2, 13):
+        return bool(request.meta.get("is_start_request"))
+    return request.callback is not NO_CALLBACK  # a pipeline's downloads have no depth
 
 
 def _build_response(request: Request, fields: dict[str, Any], body: bytes) -> Response:
