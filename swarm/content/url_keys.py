@@ -15,7 +15,7 @@ from swarm.system.text.secrets import ACCESS_TOKEN, is_sensitive_name
 
 #: A parameter of a query, a path or a fragment, or a string in JSON. The value is not consumed, because it may be a URL
 #: with parameters of its own. The name of ``user[password]`` is ``password``.
-_PARAMETER: Final = compile_lazily(r'(?<![\w.-])([\w.-]{1,64})\]?(?:=|"\s*:\s*")(?=([^&#;"][^&#;"=]{0,200}))')
+_PARAMETER: Final = compile_lazily(r'(?<![\w.%-])([\w.-]{1,64})\]?(?:=|"\s*:\s*")(?=([^&#;"][^&#;"=]{0,200}))')
 
 #: Names that only secrets have, as in ``api_key=abc``.
 _SECRET_NAME: Final = compile_lazily(
@@ -62,10 +62,14 @@ def find_possible_key(text: str) -> str | None:
 
 
 def _list_parameters(text: str) -> list[tuple[str, str]]:
-    text = unquote(text)
-    if "=" not in text and '"' not in text:  # the usual case, and a list may have millions of URLs
+    """Return the decoded names and values. Decoding reveals nested parameters, but ends ``%23secret`` at its ``#``."""
+    decoded = unquote(text)
+    if "=" not in decoded and '"' not in decoded:  # the usual case, and a list may have millions of URLs
         return []
-    return _PARAMETER.findall(text)
+    parameters: list[tuple[str, str]] = _PARAMETER.findall(decoded)
+    if decoded != text:
+        parameters += [(name, unquote(value)) for name, value in _PARAMETER.findall(text)]
+    return parameters
 
 
 def _is_key(name: str, value: str) -> bool:
