@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -37,18 +38,17 @@ def fetch_summary(client: Client, job: str) -> CallSummary:
 
 
 def describe_grouped_failures(client: Client, job: str) -> str | None:
-    """Describe the failed calls of a job's completed groups, if there are any. Only the groups' results record them."""
+    """Describe the failed calls and the unreadable results of a job's completed groups, if there are any."""
     first = next(client.tasks(job=job), None)
     if first is None or not is_call_task(first):
         return None
-    count = 0
+    counts: Counter[catalog.FindingType] = Counter()
     for task in client.tasks(job=job, status=Status.COMPLETED):
         if task.spec.get("group") and (result := client.result(task, raw=True)) is not None:
-            count += len(list_failed_calls(result))
-    if not count:
-        return None
-    finding = catalog.FAILED_CALLS.create(count, job=job)
-    return f"{finding.message}\n{format_advice(finding.remedy)}"
+            counts[catalog.FAILED_CALLS] += len(list_failed_calls(result))
+            counts[catalog.UNREADABLE] += result.problem is not None
+    findings = [kind.create(count, job=job) for kind, count in counts.items() if count]
+    return "\n".join(f"{finding.message}\n{format_advice(finding.remedy)}" for finding in findings) or None
 
 
 def describe_run_times(times: RunTimes | None) -> str | None:
