@@ -95,8 +95,6 @@ _MOVE_DEADLINES: Final = Sql(f"""
 """)  # noqa: S608 -- only constants are interpolated
 _MOVE_RANKS: Final = Sql(f"UPDATE tasks SET rank = rank + :by_s WHERE {_UNFINISHED}")  # noqa: S608 -- only constants are interpolated
 _MOVE_QUEUE_HEADS: Final = Sql("UPDATE lanes SET head_rank = head_rank + :by_s WHERE head_seq IS NOT NULL")
-#: One grant of a task lasts for a limited time, which is counted from this.
-_MOVE_GRANTS: Final = Sql("UPDATE tasks SET granted_at = granted_at + :by_s WHERE status = 'active'")
 _EXTEND_GRACE: Final = Sql("UPDATE recovery SET returned_at = returned_at + :by_s")
 #: No time has passed, so there is at most one run to catch up on.
 _LIMIT_CATCH_UP: Final = Sql("""
@@ -112,7 +110,6 @@ _WAKE_SCHEDULES: Final = Sql(
 def skip_gap(db: Writer, gap_s: float) -> None:
     """Extend the waits that make sense only while a root is running."""
     db.run(_MOVE_DEADLINES, by_s=gap_s)
-    db.run(_MOVE_GRANTS, by_s=gap_s)
     db.run(_EXTEND_GRACE, by_s=gap_s)
 
 

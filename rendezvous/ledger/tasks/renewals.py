@@ -169,4 +169,8 @@ def restart_call_leases(tx: Transaction) -> None:
     """Give each running call a whole lease after the root was down. The caller must clear the task cache."""
     calls = [row for row in tx.select(_ACTIVE_WITHOUT_URLS) if row.requirements.rules.survives_outages]
     for row in calls:
+        if row.requirements.away_s is not None and not _has_time_left(tx, row):
+            # The outage has used up its longest hold. A new hold lets it resume from its checkpoint.
+            row.granted_at = tx.now
+            tx.db.run(_SET_GRANT_TIME, granted_at=tx.now, seq=row.seq)
         tx.db.run(_SET_LEASE, until=_compute_lease_end(tx, row), seq=row.seq)

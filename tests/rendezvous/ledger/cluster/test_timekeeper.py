@@ -29,11 +29,9 @@ from rendezvous.ledger.db.tables import metadata
 from rendezvous.ledger.ledger import open_ledger
 from rendezvous.ledger.models.admin_ops import PutKey
 from rendezvous.ledger.models.ops import HoldHost, Probe
-from rendezvous.ledger.policy.leases import FIRST_LEASE_S
 from swarm.model import Role, Status
 from swarm.protocol.schedules import AfterDowntime
 from tests.rendezvous.ledger.jobs.test_schedules import add, runs_of, start_due_runs
-from tests.rendezvous.ledger.tasks.test_renewals import CHECKPOINT, renew, start_call
 
 HOUR_S = 3600.0
 DAY_S = 86_400.0
@@ -192,14 +190,6 @@ def test_deadline_passes_while_the_root_runs_or_restarts(root: Root) -> None:
     root.run_for(2 * MIN_GAP_S)
     assert root.task(task).status == Status.FAILED
     assert root.timekeeper.last_jump is None
-
-
-def test_call_with_a_checkpoint_outlasts_any_downtime(root: Root) -> None:
-    lease = start_call(root, **CHECKPOINT)
-    renew(root, lease)
-    root.machine.now += 400 * DAY_S
-    root.restart(0.0)
-    assert renew(root, lease) == about(FIRST_LEASE_S)
 
 
 def test_downtime_delays_deletion_only_during_probation(root: Root) -> None:

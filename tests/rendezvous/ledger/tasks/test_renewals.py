@@ -239,12 +239,14 @@ def test_call_with_a_checkpoint_cannot_be_held_for_ever(world):
     assert MAX_ABSENCES <= renewals < MAX_CHECKPOINT_HOLD_S / AWAY_S
 
 
-def test_lease_is_not_negative_after_a_stall_beyond_the_longest_hold(world):
-    lease = start_call(world, **CHECKPOINT)
+@pytest.mark.parametrize(("beyond_s", "lease_s"), [(DAY_S, 60), (-10, 0)], ids=["new hold", "end of the hold"])
+def test_outage_around_the_longest_hold_gives_a_valid_lease(world, beyond_s, lease_s):
+    lease = start_call(world, **CHECKPOINT, expires_in_s=MAX_CHECKPOINT_HOLD_S)
     renew(world, lease)
-    world.now += MAX_CHECKPOINT_HOLD_S + DAY_S
+    world.now += longest_call_hold_s(600.0) + MAX_ABSENCES * AWAY_S + beyond_s
     world.apply(Rearm())
-    assert renew(world, lease) == 0
+    world.now += 20
+    assert renew(world, lease) == lease_s
 
 
 def test_worker_that_restarts_without_its_checkpoint_loses_the_call(world):
