@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import os
 import secrets
 import ssl
-import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -89,10 +91,19 @@ def _create_tunnelled_context(directory: RootDirectory) -> ssl.SSLContext:
     from swarm.protocol.root_certificate import issue_certificate  # slow to import
 
     password = secrets.token_hex().encode()
-    with tempfile.NamedTemporaryFile(dir=directory.path) as file:  # ``ssl`` loads keys only from files
-        file.write(issue_certificate(directory.seed, password=password))
-        file.flush()
-        return _load_context(Path(file.name), None, password=password)
+    pem = issue_certificate(directory.seed, password=password)
+    with _open_pipe(pem) as cert, _open_pipe(pem) as key:
+        return _load_context(cert, key, password=password)
+
+
+@contextlib.contextmanager
+def _open_pipe(content: bytes) -> Iterator[Path]:
+    """Yield a path from which a little content can be read once. ``ssl`` needs a path, and the disk may be full."""
+    reader, writer = os.pipe()
+    with open(reader, "rb"):
+        with open(writer, "wb") as file:
+            file.write(content)
+        yield Path(f"/dev/fd/{reader}")
 
 
 def _create_https_context(settings: RootSettings, directory: RootDirectory) -> ssl.SSLContext | None:
