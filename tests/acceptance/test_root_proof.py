@@ -177,3 +177,6 @@ def test_plain_proxy_gets_a_key_only_if_it_is_trusted(scene: Scene, monkeypatch:
         for name, value in PLAIN_HTTP.items():
             monkeypatch.setenv(name, value)
         assert client.account().owner == "operator"
+        link = root.join_link.replace(root.url, url).partition("#")[0] + f"#{parse_join_link(root.join_link).invite}"
+        with pytest.raises(SwarmError, match="no key ID"):
+            open_api_queue(link, key=None, worker=scene.directory / "other", kinds=())

@@ -39,7 +39,7 @@ from swarm.system.net.certificates import WrongSwarmKey, find_tls_error
 from swarm.system.net.diagnosis import diagnose_error
 from swarm.system.net.error_text import is_untrusted
 from swarm.system.net.interfaces import Scope, get_host_scope
-from swarm.system.net.plain_http import allows_plain_http, is_plain_loopback, secure_url
+from swarm.system.net.plain_http import is_plain_loopback, secure_url
 from swarm.system.net.urls import is_this_machine
 from swarm.wire import Enrolled, Enrolment, Hello, Settings, encode
 from swarm.worker.api.calls import call, decode_response
@@ -466,7 +466,7 @@ class Member:
                 await self._enrol_and_save(url)
 
     async def _enrol_and_save(self, url: str) -> None:
-        if self._link.invite and self._trusted_key() is None and is_plain_loopback(url) and not allows_plain_http():
+        if self._link.invite and self._trusted_key() is None and is_plain_loopback(url):
             raise UntrustedSettings(_NEEDS_KEY_ID, hint="copy the whole link")
         for attempt in range(MAX_ENROL_ATTEMPTS):
             try:
