@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from eth_account import Account
@@ -51,6 +52,9 @@ ALICE, BOB = worker("alice"), worker("bob")
 
 class WorldLedger:
     """An adapter that gives a ``World`` the async interface of ``Ledger``."""
+
+    #: A single root has every role.
+    cluster = SimpleNamespace(holds=lambda _role: True, exclusive=True)
 
     def __init__(self, world: World) -> None:
         self._world = world

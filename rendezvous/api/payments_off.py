@@ -15,9 +15,13 @@ PAYMENTS_OFF: Final = "payments_off"
 CHECK_INTERVAL_S: Final = 30.0
 
 
-async def hold_unfunded_tasks(ledger: Ledger) -> None:
-    """Keep unfunded paid tasks from workers, until a root that pays releases them."""
-    if await ledger.read(lambda reader: reader.find_last_payer()) is None:
+async def hold_unfunded_tasks(ledger: Ledger, *, unless_claimed: bool = False) -> None:
+    """Keep unfunded paid tasks from workers, until a root that pays releases them.
+
+    With ``unless_claimed``, do nothing while another root of the cluster has the wallet.
+    """
+    payer = await ledger.read(lambda reader: reader.find_last_payer())
+    if payer is None:
         return
     from rendezvous.ledger.money.ops import Hold, HoldUnfunded  # an unpaid root loads no payment code
 
@@ -25,15 +29,16 @@ async def hold_unfunded_tasks(ledger: Ledger) -> None:
         message="paid tasks are waiting, because the root's payments are off",
         hint="they continue when the operator restarts the root with --rpc URL",
     )
-    await ledger.call(HoldUnfunded(hold=hold))
+    await ledger.call(HoldUnfunded(hold=hold, unless_claimed=payer if unless_claimed else None))
 
 
 async def watch_owed_rewards(server: ApiServer) -> None:
-    """Update the alert until cancelled. Return at once if this root pays, or if the swarm has never paid."""
+    """Update the hold and the alert until cancelled. Return if this root pays, or if the swarm has never paid."""
     while server.publisher.payer is None:
         with contextlib.suppress(LedgerUnavailable):  # the outage has its own alert
             if await server.money.find_payer() is None:
                 return
+            await hold_unfunded_tasks(server.ledger, unless_claimed=True)
             await update_owed_alert(server)
         await asyncio.sleep(CHECK_INTERVAL_S)
 

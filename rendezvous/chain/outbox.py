@@ -120,7 +120,7 @@ class Outbox:
         if backlog.reverts > 1:
             current.add_condition(
                 ChainAlertCode.BATCH_REVERTS,
-                f"{backlog.reverts} transactions have reverted and spent gas, and no dry run shows the cause",
+                f"{backlog.reverts} transactions have reverted and spent gas, and dry runs do not explain them all",
                 "smaller batches are sent at growing intervals; if this persists, use another --rpc for gas estimates",
                 urgent=True,
             )

@@ -7,6 +7,7 @@ a round, from a complete view.
 
 from __future__ import annotations
 
+import operator
 import time
 from collections.abc import Callable
 from typing import Final
@@ -26,6 +27,8 @@ BACKOFF_FRACTION: Final = 0.2
 #: While work is pending, a round runs at least once in this many sweep intervals. It resends dropped transactions,
 #: and notices a refilled wallet or a lower gas price.
 RECHECK_SWEEPS: Final = 3
+#: Only a round begins or ends the alerts that depend on these fields of the backlog.
+_ALERT_FACTS: Final = operator.attrgetter("sender", "parked", "holds", "reverts")
 
 
 @attrs.frozen(kw_only=True)
@@ -93,7 +96,7 @@ class Poller:
         backlog, previous = await self.outbox.journal.read_backlog(), last.backlog
         backlog = await self.outbox.update_limits(backlog)
         await self.outbox.journal.heartbeat()
-        if (backlog.sender, backlog.parked, backlog.holds) != (previous.sender, previous.parked, previous.holds):
+        if _ALERT_FACTS(backlog) != _ALERT_FACTS(previous):
             return True
         if (batches := self.outbox.signable(backlog)) and batches != last.offered:
             return True

@@ -48,7 +48,7 @@ OPERATIONS: Final[Mapping[type, Callable[[Transaction, Any], Any]]] = {
     SetAllowance: set_allowance,
     ClaimSender: journal.claim_sender,
     RequireLimits: lambda tx, _: tx.set_counter(HAS_SPENDING_LIMITS, 1),
-    HoldUnfunded: lambda tx, op: Headroom(tx).hold_unfunded(op.hold),
+    HoldUnfunded: journal.hold_unfunded,
     AddIntent: journal.add_intent,
     RetryParked: journal.retry_parked,
     ResumeSender: journal.resume_sender,

@@ -221,6 +221,12 @@ def retry_parked(tx: Transaction, op: ops.RetryParked) -> int:
 # ── sender claims ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
+def hold_unfunded(tx: Transaction, op: ops.HoldUnfunded) -> None:
+    claim = None if op.unless_claimed is None else _current_claim(tx, op.unless_claimed)
+    if claim is None or claim.for_s <= 0:
+        Headroom(tx).hold_unfunded(op.hold)
+
+
 def claim_sender(tx: Transaction, op: ops.ClaimSender) -> ops.Sender | SenderHeld:
     """Assign the key to this holder, unless another holder has an unexpired claim."""
     claim, until = _current_claim(tx, op.address), tx.now + CLAIM_S

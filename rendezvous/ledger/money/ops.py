@@ -488,6 +488,8 @@ class HoldUnfunded(Operation[None], frozen=True, kw_only=True):
     """Keep the paid tasks that are not funded from workers, because the root cannot pay. None releases them."""
 
     hold: Hold | None
+    #: Change nothing while a root has a claim on this sender, and so decides by itself.
+    unless_claimed: Address | None = None
 
 
 class ResumeSender(Operation[bool], frozen=True, kw_only=True):

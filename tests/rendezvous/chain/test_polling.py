@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from collections.abc import AsyncIterator
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import attrs
@@ -119,7 +118,6 @@ async def test_paying_one_task_a_second_takes_at_most_300_calls_a_minute(tmp_pat
     chain = MeteredChain(random.Random(1))
     chain.give(ROOT, 10**21)
     ledger = WorldLedger(world)
-    ledger.cluster = SimpleNamespace(holds=lambda _role: True, exclusive=True)
     settings = ChainSettings(url="http://127.0.0.1:1", contract=CONTRACT, holder="root")
     reconciler = Reconciler(ledger, chain, signer_of("root"), settings, chain_id=CHAIN_ID, clock=ledger.now)
     calls = []

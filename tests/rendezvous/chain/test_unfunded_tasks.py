@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 import attrs
 import pytest
 
-from harness.chain.fake_chain import CHAIN_ID, CONTRACT, signer_of
-from harness.chain.pay_world import ALICE
-from harness.ledger import NOOP, new_task
+from harness.chain.fake_chain import BLOCK_S, CHAIN_ID, CONTRACT, signer_of
+from harness.chain.pay_world import ALICE, WorldLedger
+from harness.ledger import NOOP, World, new_task
 from rendezvous.api.payments_off import hold_unfunded_tasks
+from rendezvous.chain.failed_batches import RETRY_S
 from rendezvous.chain.reconcile import ChainSettings, Reconciler
 from rendezvous.ledger.ledger import Ledger
-from rendezvous.ledger.models.ops import ProcessPoll, Submit
-from rendezvous.ledger.money.headroom import read_job_hold
+from rendezvous.ledger.models.ops import Cancel, ProcessPoll, Submit
+from rendezvous.ledger.money.headroom import read_job_hold, read_unfunded_hold
+from rendezvous.ledger.money.journal import CLAIM_S
+from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Settle
-from tests.rendezvous.chain.test_reconciler import fake_reconciler, submit_one
+from tests.rendezvous.chain.test_polling import Root
+from tests.rendezvous.chain.test_reconciler import ROOT, fake_reconciler, submit_one
 
 SETTLEMENTS = pytest.mark.parametrize("settle", list(Settle))
 
@@ -67,6 +72,43 @@ async def test_unfunded_task_waits_from_an_outages_alert_until_its_end(tmp_path:
         chain.down = False
         await restarted.sweep()
         assert await claim(ledger) == {task}
+
+
+@pytest.fixture
+def world(database: str) -> Iterator[World]:
+    """A ledger with a virtual clock."""
+    world = World(database, LedgerSettings(host_rate_per_s=0, payer=ROOT))
+    yield world
+    world.close()
+
+
+async def test_root_without_payments_holds_tasks_only_once_no_other_root_pays(world: World) -> None:
+    ledger = WorldLedger(world)
+    await Root(ledger, finalized_tag=False).run(1)
+    await hold_unfunded_tasks(ledger, unless_claimed=True)
+    assert await ledger.read(read_unfunded_hold) is None
+
+    world.now += CLAIM_S
+    await hold_unfunded_tasks(ledger, unless_claimed=True)
+    assert await ledger.read(read_unfunded_hold) is not None
+
+
+@pytest.mark.slow
+async def test_cancelling_the_reverted_tasks_ends_the_alert(world: World) -> None:
+    ledger = WorldLedger(world)
+    root = Root(ledger, finalized_tag=False)
+    await root.run(1)
+    root.chain.fails = lambda _: True
+    job = await submit_one(ledger)
+    for _ in range(2):  # each round ends with a final revert
+        world.now += RETRY_S
+        await root.run(10 * BLOCK_S)
+    assert root.reconciler.alerts.is_active("batch_reverts")
+
+    await ledger.call(Cancel(job=job, owner="o", who="o"))
+    await root.run(5)
+    assert not root.reconciler.alerts.is_active("batch_reverts")
+    assert await ledger.read(read_unfunded_hold) is None
 
 
 async def test_brief_outage_stops_no_task(tmp_path: Path) -> None:
