@@ -21,7 +21,6 @@ import msgspec
 from swarm.client.address import split_key_id
 from swarm.client.parts import BodySplitter, RejectedByProxy, transfer_time_s
 from swarm.errors import ApiError, ApiUnreachable, MalformedInput
-from swarm.model import RefusalCode
 from swarm.protocol.versions import API_AGENT
 from swarm.system.net.certificates import (
     WrongSwarmKey,
@@ -123,12 +122,8 @@ def _configure_socket(sock: socket.socket, *, is_local: bool, lost_after_s: int 
         detect_lost_peer(sock, lost_after_s)
 
 
-def _parse_failure(root_url: str, url: object, status: int, body: bytes) -> Exception:
-    return (
-        parse_error_response(status, body)
-        or parse_proxy_error(root_url, status)
-        or ApiError(NOT_A_ROOT, f"{url} returned HTTP {status} and is not a swarm root", status=status)
-    )
+def _parse_failure(root_url: str, status: int, body: bytes) -> Exception | None:
+    return parse_error_response(status, body) or parse_proxy_error(root_url, status)
 
 
 def _connect_on_loopback(url: str, key: str | None, dial: Callable[[], socket.socket]) -> socket.socket:
@@ -139,8 +134,8 @@ def _connect_on_loopback(url: str, key: str | None, dial: Callable[[], socket.so
     try:
         return connect_to_root(url, key, dial)
     except ProofRefused as exc:
-        error = _parse_failure(url, url, exc.status, exc.body)
-        if isinstance(error, ApiError) and error.code == RefusalCode.NOT_FOUND:  # the root is too old to have proofs
+        error = _parse_failure(url, exc.status, exc.body)
+        if error is None or exc.status == HTTPStatus.NOT_FOUND:  # the root may return, as after any outage
             raise
         raise error from None
 
@@ -289,5 +284,8 @@ class ApiHttp:
         response = http.send(request, stream=True)
         if response.is_success:
             return response
+        status = response.status_code
         with contextlib.closing(response):
-            raise _parse_failure(self.url, response.url, response.status_code, response.read())
+            error = _parse_failure(self.url, status, response.read())
+        message = f"{response.url} returned HTTP {status} and is not a swarm root"
+        raise error or ApiError(NOT_A_ROOT, message, status=status)

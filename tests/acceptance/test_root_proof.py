@@ -98,7 +98,7 @@ def upload(url: str, api_key: str, settings: bytes) -> None:
 def test_server_on_a_stopped_roots_port_gets_no_secret(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     root = scene.root(*NO_P2P)
     alice = scene.worker(root, *NO_P2P, name="alice")
-    worker_key = read_membership(alice.data).api_key
+    worker_key = until(lambda: read_membership(alice.data), "the saved key").api_key
     settings = httpx.get(f"{root.url}/settings").content
     connected = scene.closing.enter_context(Client(root.url, root.operator_key, patience_s=0))
     connected.account()
@@ -112,7 +112,7 @@ def test_server_on_a_stopped_roots_port_gets_no_secret(scene: Scene, monkeypatch
         until(lambda: len(requests) >= 6, "the worker's retries", guard=[alice.process])
         alice.kill()
         for _ in range(3):
-            with pytest.raises(SwarmError):
+            with pytest.raises(ApiUnreachable, match="did not prove"):  # a running pool waits after this error
                 connected.account()
         for _ in range(3):
             with pytest.raises(IpfsUnreachable, match="did not prove"):
