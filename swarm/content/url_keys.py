@@ -19,20 +19,21 @@ _PARAMETER: Final = compile_lazily(r'(?<![\w.%-])([\w.-]{1,64})\]?(?:=|"\s*:\s*"
 
 #: Names that only secrets have, as in ``api_key=abc``.
 _SECRET_NAME: Final = compile_lazily(
-    r"(?i)(password|passwd|passphrase|pwd|secret|(access|api|auth|private|refresh|secret)[_-]?(key|token)"
+    r"(?i)(password|passwd|passphrase|pwd|.secret|(access|api|auth|private|refresh|secret)[_-]?(key|token)"
     r"|jwt|(?<![a-z])[ht]?otp|phpsessid|jsessionid)$"
 )
-#: A switch, as in ``show_password=true``, or a key that an API's manual gives to everyone.
-_PUBLIC_VALUE: Final = compile_lazily(r"(?i).|true|false|yes|no|on|off|none|null|undefined|demo(_key)?|test")
-#: Names that are mostly those of secrets. ``token=USDT`` is an exception.
+#: A switch, as in ``show_password=true``, or a sample from an API's manual.
+_PUBLIC_VALUE: Final = compile_lazily(r"(?i).|true|false|yes|no|on|off|none|null|undefined|demo(_key)?|test|your[_-].*")
+#: Names that are mostly those of secrets. ``token=erc721`` and ``auth=Smith2019`` are too short to be one.
 _TOKEN_NAME: Final = compile_lazily(
-    r"(?i)^(auth|token)$|(?<![a-z])(app|bearer|consumer|developer|licen[cs]e|security|subscription)[_-]?(key|token)$"
-    r"|(?<![a-z])(client|id|session|user)[_-]?token$"
+    r"(?i)^(auth|secret|token)$|(?<![a-z])(sig|signature|(client|id|session|user)[_-]?token"
+    r"|(app|bearer|consumer|developer|licen[cs]e|security|subscription)[_-]?(key|token))$"
 )
+_MIN_TOKEN_CHARS: Final = 16
 _MIN_TOKEN_RUN_CHARS: Final = 6
 #: Names that also select records, as in ``key=PROJ-1234`` and ``session=Fall2024``.
 _KEY_NAME: Final = compile_lazily(
-    r"(?i)^((client|service|session|user|ws)[_-]?)?key$|(?<![a-z])(sig|signature|authorization|session([_-]?id)?)$"
+    r"(?i)^((client|service|session|user|ws)[_-]?)?key$|(?<![a-z])(app[_-]?id|authorization|session([_-]?id)?)$"
 )
 #: Longer than MongoDB's IDs, and than any part of a UUID.
 _MIN_KEY_CHARS: Final = 25
@@ -78,7 +79,7 @@ def _is_key(name: str, value: str) -> bool:
     if _CURSOR_NAME.search(name) or _ETHEREUM_ADDRESS.fullmatch(value):
         return False
     if _TOKEN_NAME.search(name) or ACCESS_TOKEN.match(value):
-        return _has_mixed_run(value, _MIN_TOKEN_RUN_CHARS)
+        return len(value) >= _MIN_TOKEN_CHARS and _has_mixed_run(value, _MIN_TOKEN_RUN_CHARS)
     return len(value) >= _MIN_KEY_CHARS and bool(_KEY_NAME.search(name)) and _has_mixed_run(value, _MIN_KEY_RUN_CHARS)
 
 
