@@ -125,3 +125,20 @@ def test_a_redirect_loop_is_named(swarm, site):
 
     assert f"redirect loop: {site.url}/a leads to {site.url}/b and back" in summary
     assert "run the job again" not in summary
+
+
+@pytest.mark.parametrize("status", [404, 500])
+def test_a_listed_url_with_an_error_status_says_how_to_check_links(swarm, site, status):
+    site.pages["/a"] = status
+
+    summary = " ".join(swarm("submit", f"{site.url}/a", "--attempts", "1", "-o", "a.jsonl").err.split())
+
+    assert f"""to check links, accept error statuses with --spec '{{"ok_status":[200,{status}]}}'""" in summary
+    assert ("run the job again" in summary) == (status == 500)
+
+
+def test_a_mistyped_spec_must_be_corrected(swarm, site):
+    summary = " ".join(swarm("submit", site.url, "--spec", '{"ok_statuses": [404]}', "-o", "a.jsonl").err.split())
+
+    assert "correct what the error names" in summary
+    assert "swarm retry" not in summary

@@ -191,7 +191,9 @@ class ReportBuilder:
             if page.reason is not None:
                 failures.append(PageFailure.read(page.url or result.subject, page.reason, page.detail))
         for failure in failures:
-            self._failures.add(key, failure, is_requested=result.role in ("detail", "file"))
+            self._failures.add(
+                key, failure, is_requested=result.role in ("detail", "file"), is_fetch=result.kind == "fetch"
+            )
             self._totals.gaps += 1
 
     def _add_call(self, number: int, *, is_cancelled: bool) -> None:

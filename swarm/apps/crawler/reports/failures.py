@@ -18,7 +18,7 @@ from swarm.model import Reason
 from swarm.stored_text import is_unresolved_host, names_private_address, read_returned_status
 from swarm.system.files.scratch import ScratchDatabase
 from swarm.system.text.counts import number_of
-from swarm.wire import JobView
+from swarm.wire import JobView, encode
 
 #: Remedies for the failure reasons that need an explanation.
 ADVICE: Final = {
@@ -42,8 +42,12 @@ ADVICE: Final = {
     "too_many_redirects": "open the URL in a browser; if it works there, pass its cookies with `--cookie`",
     "robots": "workers always obey robots.txt",
 }
-#: Most sites link to pages that do not exist or are closed to crawlers.
-_DEAD_LINKS: Final = (Reason.HTTP_4XX, Reason.ROBOTS)
+#: Remedies for the reasons that another attempt would repeat.
+_CORRECTIONS: Final[dict[str, str]] = {
+    Reason.HTTP_4XX: "check the URL",
+    Reason.BAD_SPEC: "correct what the error names, and submit a new job",
+}
+_STATUS_REASONS: Final = (Reason.FORBIDDEN, Reason.HTTP_408, Reason.HTTP_4XX, Reason.HTTP_5XX)
 #: None stands for the failures of early releases, which have no status.
 BROKEN_LINK_STATUSES: Final = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.REQUEST_URI_TOO_LONG, None)
 
@@ -122,9 +126,13 @@ class FailureLog:
         self._job = job
         self._start = frozenset(job.crawl.rules.start if job.crawl else ())
         self._database: ScratchDatabase | None = None
+        #: The error statuses of ``fetch`` tasks, which ``ok_status`` could accept.
+        self._fetch_statuses: set[int] = set()
 
-    def add(self, task: str, failure: PageFailure, *, is_requested: bool = False) -> None:
+    def add(self, task: str, failure: PageFailure, *, is_requested: bool = False, is_fetch: bool = False) -> None:
         """Record a failure. ``is_requested`` is true if the job's options asked for the page, as ``--detail`` does."""
+        if is_fetch and failure.status and failure.reason in _STATUS_REASONS:
+            self._fetch_statuses.add(failure.status)
         url = failure.url
         kind, pattern = _Kind.LOST, ""
         if failure.reason == Reason.OPTED_OUT:
@@ -181,7 +189,7 @@ class FailureLog:
         for url, reason, detail, is_gap, count, checksum, _ in self._database.connection.execute(sql).fetchall():
             failure = PageFailure.read(url, reason, detail)
             severity = Severity.GAP if is_gap else Severity.NOTE
-            yield _build_finding(self._job, failure, severity, count, checksum=checksum)
+            yield _build_finding(self._job, failure, severity, count, checksum=checksum, statuses=self._fetch_statuses)
 
 
 def _mark_categories(database: ScratchDatabase, navigation: Navigation) -> None:
@@ -206,11 +214,14 @@ def _classify_link(failure: PageFailure, *, is_requested: bool) -> _Kind:
 
 
 def _build_finding(
-    job: JobView, failure: PageFailure, severity: Severity, count: int, *, checksum: int = 0
+    job: JobView, failure: PageFailure, severity: Severity, count: int, *, checksum: int, statuses: set[int]
 ) -> JobFinding:
     outcome = f"failed: {failure.reason}"
-    usual = "check the URL" if failure.reason in _DEAD_LINKS else "run the job again, or use `swarm retry {job}`"
+    usual = _CORRECTIONS.get(failure.reason, "run the job again, or use `swarm retry {job}`")
     remedy = failure.build_job_remedy(job.id, usual) if severity is Severity.GAP else ()
+    if failure.status in statuses:
+        spec = encode({"ok_status": [200, *sorted(statuses)]}).decode()
+        remedy += build_remedy("; to check links, accept error statuses with `--spec {spec}`", spec=spec)
     if failure.reason == Reason.ROBOTS:
         outcome = "disallowed by robots.txt"
         remedy = ()
