@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,10 +12,11 @@ import pytest
 import swarm
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
-from harness.scene import Root, Scene, until
+from harness.scene import ChildProcess, Root, Scene, until
 from harness.sites import open_site, reply
 from swarm.client import Client
-from swarm.wire import MAX_TASKS_PER_SUBMISSION
+from swarm.client.jobs.runner import open_run
+from swarm.wire import MAX_TASKS_PER_SUBMISSION, NewTask, Submission
 
 pytestmark = pytest.mark.slow
 
@@ -132,6 +134,53 @@ def test_list_that_was_refused_at_a_late_key_resumes(scene: Scene) -> None:
     assert run("swarm", "submit", str(urls), "--detach", "--trust-all-workers", env=env).returncode == 0
     with Client(root.url, root.operator_key) as client:
         assert [(job.total, job.trusted_only) for job in client.jobs()] == [(len(queries), False)]
+
+
+def start_root_with_absent_trusted_worker(scene: Scene) -> tuple[Root, dict[str, str]]:
+    """Return the root, and the environment of its commands."""
+    root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
+    assert scene.worker(root, *LOCAL, "--p2p", "off", name="own", link=root.url).process.stop() == 0
+    return root, {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "XDG_STATE_HOME": str(scene.directory)}
+
+
+def test_waiting_job_names_its_key_and_its_remedy_works(scene: Scene) -> None:
+    site = scene.closing.enter_context(open_site({"/a?api_key=hunter2": PAGES["/a"]}))
+    root, env = start_root_with_absent_trusted_worker(scene)
+    scene.worker(root, *LOCAL, "--p2p", "off", name="volunteer")
+
+    for command, is_cancelled in (("submit", False), ("submit", True), ("crawl", False)):
+        output = scene.directory / f"{command}-{is_cancelled}.jsonl"
+        arguments = (command, f"{site.url}/a?api_key=hunter2", "-e", "title=h1::text", "-o", str(output))
+        log = scene.directory / f"{output.stem}.log"
+        waiting = ChildProcess(command, ["swarm", *arguments], log=log, env=env)
+        scene.closing.callback(waiting.stop)
+        until(lambda log=log: "--trust-all-workers" in log.read_text(), "the warning", guard=[waiting])
+        waiting.stop()
+        assert "a URL's api_key parameter counts as a credential" in " ".join(log.read_text().split())
+        assert "hunter2" not in log.read_text()
+        with Client(root.url, root.operator_key) as client:
+            job = next(client.jobs()).id
+            if is_cancelled:
+                client.cancel_job(job)
+
+        assert run("swarm", *arguments, "--trust-all-workers", env=env).returncode == 0
+        assert json.loads(output.read_text())["title"] == "A"
+        assert root.api.job(job)["counts"] == {"cancelled": 1}
+
+
+def test_interrupted_list_that_was_restricted_at_a_late_key_starts_again(scene: Scene) -> None:
+    root, _ = start_root_with_absent_trusted_worker(scene)
+    queries = [*(f"page={number}" for number in range(MAX_TASKS_PER_SUBMISSION)), "api_key=hunter2"]
+    tasks = tuple(NewTask(kind="noop", urls=(f"http://127.0.0.1:1/?{query}",)) for query in queries)
+    (token_file := scene.directory / "token").write_text("interrupted")
+    build = partial(Submission, tasks=tasks, trust_all_workers=True)
+
+    with Client(root.url, root.operator_key) as client:
+        client.submit(tasks, token=token_file.read_text())
+        with open_run(client, build, token_file=token_file, detach=True, allows_any_worker=True):
+            jobs = [(job.trusted_only, job.counts) for job in client.jobs()]
+
+    assert jobs == [(False, {"pending": len(tasks)}), (True, {"cancelled": len(tasks)})]
 
 
 @pytest.mark.parametrize("admission", ["invite", "open"])

@@ -28,7 +28,7 @@ from rendezvous.ledger.models.ops import PreparedTask, Submit, SubmitResult
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.retry import RetryRules, check_dedupe_ttl, longest_hold_s, retry_horizon_s
 from rendezvous.ledger.reader import LedgerReader
-from rendezvous.ledger.tasks.privacy import needs_trust
+from rendezvous.ledger.tasks.privacy import name_credential
 from rendezvous.ledger.tasks.submit import encode_context
 from swarm.content.calls import CODE_KIND, read_bundle
 from swarm.content.login import ANONYMOUS, has_credentials
@@ -389,8 +389,11 @@ def _tier_warnings(server: ApiServer, tasks: Sequence[NewTask]) -> Iterable[str]
 def _worker_warnings(server: ApiServer, submission: Submission, op: Submit) -> Iterable[str]:
     tasks = submission.tasks
     owner = op.owner
-    if (op.trusted_only or needs_trust(op)) and not any(worker.facts.is_trusted for worker in server.fleet.live()):
+    credential = name_credential(op)
+    if (op.trusted_only or credential) and not any(worker.facts.is_trusted for worker in server.fleet.live()):
         yield "no trusted worker is live; the job will wait until one joins"
+        if not op.trusted_only:
+            yield f"{credential} counts as a credential; if it protects nothing, submit again with --trust-all-workers"
         return
     for kind, requires in {(task.kind, encode(task.requires)): (task.kind, task.requires) for task in tasks}.values():
         if not matching.anyone_fits(server.fleet, kind, requires, owner=owner):

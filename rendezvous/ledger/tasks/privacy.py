@@ -15,12 +15,12 @@ from swarm.wire import RequestOptions
 
 def needs_trust(op: Submit) -> bool:
     """Check whether a submission brings credentials that the requester does not entrust to every worker."""
-    return _find_credential(op) is not None
+    return name_credential(op) is not None
 
 
 def check_privacy(op: Submit, store: StoreAccess, *, has_trusted_worker: Callable[[], bool]) -> Refusal | None:
     """Reject a submission that would make a job private, unless this swarm can keep it so."""
-    if not op.trusted_only and (credential := _find_credential(op)):
+    if not op.trusted_only and (credential := name_credential(op)):
         is_served = op.may_wait or has_trusted_worker()
         return check_private_job(store, unserved_credential=None if is_served else credential)
     if op.trusted_only or (not op.job_named and any(task.requires.trusted for task in op.tasks)):
@@ -28,7 +28,8 @@ def check_privacy(op: Submit, store: StoreAccess, *, has_trusted_worker: Callabl
     return None
 
 
-def _find_credential(op: Submit) -> str | None:
+def name_credential(op: Submit) -> str | None:
+    """Describe a credential that needs a trusted worker, without its value."""
     if op.trust_all_workers:
         return None
     requests = dict.fromkeys((op.request, *(task.request for task in op.tasks)))

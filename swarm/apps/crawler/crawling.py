@@ -182,7 +182,8 @@ def _run_crawl(
 ) -> Iterator[Row | None]:
     """Yield a crawl's rows as its pages finish, and None after each poll."""
     client = client or state.enter(partial(_open_local, job))
-    run = state.enter(partial(open_run, client, partial(_learn_and_build, job, request), resume=resume))
+    build = partial(_learn_and_build, job, request)
+    run = state.enter(partial(open_run, client, build, resume=resume, allows_any_worker=job.options.allows_any_worker))
     if job.on_drop == "repair":
         _log.info("Rows are yielded when the crawl has finished, because a repair may change them")
     builder = ReportBuilder(client.job(run.job))

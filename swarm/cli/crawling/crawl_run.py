@@ -50,7 +50,14 @@ def run_crawl(definition: JobDefinition) -> int:
 
     with (
         open_swarm(select_local_settings(definition), render=bool(definition.render)) as client,
-        open_run(client, build, resume=resume, target=target, warn=print_warning) as run,
+        open_run(
+            client,
+            build,
+            resume=resume,
+            target=target,
+            warn=print_warning,
+            allows_any_worker=definition.options.allows_any_worker,
+        ) as run,
     ):
         if run.receipt is None:
             click.echo("resuming the crawl", err=True)

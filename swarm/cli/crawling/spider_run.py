@@ -114,7 +114,9 @@ def run_spider(
             click.echo(f"note: {note}", err=True)
         resume = _SpiderResume(file, start.feeds, restart)
         build = partial(build_new_crawl, job, default_name=start.spider)
-        with open_run(client, build, resume=resume, warn=print_warning) as run:
+        with open_run(
+            client, build, resume=resume, warn=print_warning, allows_any_worker=job.options.allows_any_worker
+        ) as run:
             task_fields = {"requires": Requires(labels=job.options.labels), "reward_wei": str(job.options.reward_wei)}
             bridge = Bridge(
                 client,

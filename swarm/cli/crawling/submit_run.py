@@ -72,6 +72,7 @@ def run_list(definition: JobDefinition, *, as_json: bool) -> int:
 
         options: dict[str, Any] = {"target": target, "token_file": token_file}
         options["on_progress"] = partial(_show_progress, len(urls))
+        options["allows_any_worker"] = definition.options.allows_any_worker
         with (
             open_swarm(local_settings, render=bool(definition.render)) as client,
             open_run(client, build, resume=resume, detach=True, warn=print_warning, **options) as run,

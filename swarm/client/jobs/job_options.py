@@ -103,6 +103,10 @@ class JobOptions:
     def is_spot_checked(self) -> bool:
         return self.acceptance == "spot-check"
 
+    @property
+    def allows_any_worker(self) -> bool:
+        return self.trust_all_workers and not self.trusted_only
+
     def check_payment(self) -> None:
         """Raise ``InvalidOption`` if there is a budget or a payment method, but no reward."""
         if not self.reward_wei and (self.budget_wei is not None or self.settle):

@@ -15,9 +15,9 @@ import attrs
 from swarm.client.jobs.locks import hold_lock
 from swarm.client.results import Receipt, Result
 from swarm.errors import SwarmError
-from swarm.model import JobId
+from swarm.model import JobId, Status
 from swarm.system.net.interruption import Interruption, ThreadGroup, interrupted_by
-from swarm.wire import Submission
+from swarm.wire import JobView, Submission
 
 if TYPE_CHECKING:
     from swarm.client.client import Client
@@ -102,6 +102,7 @@ def open_run(
     warn: Warn = _log.warning,
     on_progress: Callable[[int], None] | None = None,
     max_running: int | None = None,
+    allows_any_worker: bool = False,
 ) -> Iterator[Run]:
     """Submit or resume a job. If the context ends before the run has finished, cancel it unless it can be resumed.
 
@@ -115,6 +116,7 @@ def open_run(
         warn: Called with each warning.
         on_progress: Called with the number of tasks submitted so far.
         max_running: The limit on the running tasks of an open job, which a submission without tasks creates.
+        allows_any_worker: Replace the job if an earlier run has restricted it to trusted workers.
     """
 
     def start() -> Run:
@@ -127,7 +129,8 @@ def open_run(
             receipt = _open_job(client, submission, max_running)
         if resume is not None:
             resume.save(receipt.job)
-        if submission.crawl is None:  # a crawl's progress shows them
+        # A crawl's progress shows them, except for the name of a credential.
+        if submission.crawl is None or (receipt.warnings and client.job(receipt.job).trusted_only):
             for warning in receipt.warnings:
                 warn(warning)
         return Run(client, receipt.job, receipt)
@@ -135,6 +138,14 @@ def open_run(
     with _lock_output(client, resume, target):
         with hold_lock(resume.key, client.url, wait=True) if resume else nullcontext():
             run = start()
+            if allows_any_worker and _needs_trusted_worker(client.job(run.job)):
+                client.cancel_job(run.job)
+                warn(f"cancelled job {run.job}, which only trusted workers may run; starting a new job")
+                if resume is not None:
+                    resume.delete()
+                if token_file is not None:
+                    token_file.unlink(missing_ok=True)
+                run = start()
         if token_file is not None:
             token_file.unlink(missing_ok=True)
         try:
@@ -145,6 +156,11 @@ def open_run(
                 resume.delete()
             elif resume is None and not (run.is_finished or detach) and not cancel_job(client, run.job):
                 warn(f"job {run.job} may still be running; to cancel it: swarm cancel {run.job}")
+
+
+def _needs_trusted_worker(job: JobView) -> bool:
+    """Return whether a job is restricted, and has tasks that have not run."""
+    return job.trusted_only and (not job.done or bool(job.counts.get(Status.CANCELLED)))
 
 
 def _lock_output(client: Client, resume: ResumePoint | None, target: Output | None) -> AbstractContextManager[None]:
