@@ -218,7 +218,11 @@ def test_killed_map_is_incomplete_for_every_reader(root, client, scene, function
     program.wait(TEST_TIMEOUT_S)
     job = program.out.read_text().strip()
     until(lambda: client.job(job).counts.keys() == {"completed"}, "the submitted calls")
-    client.cancel_job(job)
+    assert f"swarm cancel {job}" in run_command(root, "retry", job).stderr
+    cancelled = run_command(root, "cancel", job)
+    assert (cancelled.returncode, "the job has ended" in cancelled.stderr) == (0, True)
+    retried = run_command(root, "retry", job)
+    assert (retried.returncode, "did not close the job" in retried.stderr) == (4, True)
 
     archive = str(tmp_path / "job.car")
     for arguments in ([job], [job, "-o", archive], [archive]):
@@ -228,8 +232,9 @@ def test_killed_map_is_incomplete_for_every_reader(root, client, scene, function
     assert "completed, abandoned" in run_command(root, "ls", "-n", "1").stdout
     assert root.api.call("GET", f"/v1/jobs/{job}/report").ok()["verdict"] == "incomplete"
     with swarm.Pool(client=client) as reader:
-        with pytest.raises(SwarmError, match="is incomplete"):
+        with pytest.raises(SwarmError, match="is incomplete") as refused:
             reader.attach(job)
+        assert f"pool.attach({job!r}, partial=True)" in refused.value.hint
         assert [future.result(TEST_TIMEOUT_S) for future in reader.attach(job, partial=True)][:3] == SQUARES[:3]
 
 

@@ -235,8 +235,9 @@ def test_later_pool_collects_the_calls_of_a_detached_one(client, pool, tmp_path)
         calls = [first.submit(tasks.wait_for, str(gate), value) for value in ({1}, b"two")]
         calls.append(first.submit(tasks.look_up, "b"))
         job = first.detach()
-    with pytest.raises(swarm.errors.SwarmError, match="detached"):
+    with pytest.raises(swarm.errors.SwarmError, match="detached") as detached:
         result(calls[0])
+    assert f"pool.attach({job!r})" in detached.value.hint
 
     one, attached = pool.get_future(calls[0].id), pool.attach(job[-8:])
     assert not one.done()

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.decisions import ExitCode
 from swarm.cli.base import as_json, connect, is_logged_in, print_notice
 from swarm.cli.jobs.calls import describe_grouped_failures
-from swarm.cli.output import print_json
+from swarm.cli.output import format_advice, print_json
 from swarm.cli.references import find_job
 from swarm.errors import ApiError
 from swarm.model import REPLACED, Status
@@ -29,7 +30,10 @@ def cancel(id_: str, as_json: bool) -> None:
     """Cancel a job or task. Finished tasks are kept."""
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
-        _print_response(_apply_to_job_or_task(id_, client.cancel_job, client.cancel), "cancelled", as_json)
+        response = _apply_to_job_or_task(id_, client.cancel_job, client.cancel)
+        _print_response(response, "cancelled", as_json)
+        if "task" not in response and client.job(id_).abandoned_at is not None:
+            print_notice(f"the job has ended; {catalog.ABANDONED.create().message}")
 
 
 @click.command(
@@ -43,7 +47,7 @@ def retry(id_: str, as_json: bool) -> int:
     """Requeue a job's failed tasks, or a single task, and reset their attempt counts.
 
     A running call whose worker is offline moves to another worker. Exits with code 4 if the job has failures that
-    cannot be retried, such as calls within a group.
+    cannot be retried, such as calls within a group, or if its program has abandoned it.
     """
     with connect() as client:
         id_ = find_job(client, id_, is_change=True)
@@ -69,6 +73,14 @@ def _report_remaining_failures(client: Client, job: str, *, has_skipped: bool) -
     if failures := describe_grouped_failures(client, job):
         print_notice(f"not requeued: {failures}")
         code = ExitCode.INCOMPLETE
+    view = client.job(job)
+    if view.abandoned_at is not None:
+        finding = catalog.ABANDONED.create()
+        print_notice(f"the job is incomplete: {finding.message}\n{format_advice(finding.remedy)}")
+        code = ExitCode.INCOMPLETE
+    elif view.is_open:  # a killed program is noticed only after a silence
+        finding = catalog.STILL_OPEN.create(progress="the job is still open", job=job)
+        print_notice(f"{finding.message}; {format_advice(finding.remedy)}")
     return code
 
 

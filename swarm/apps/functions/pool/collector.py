@@ -185,7 +185,7 @@ class Collector:
         if not accepts_partial and (status.is_open or status.abandoned_at is not None):
             raise SwarmError(
                 f"job {job} is incomplete: its program {_describe_program(status)}, so some calls may be missing",
-                hint="to collect the calls that it has submitted, use: pool.attach(JOB, partial=True)",
+                hint=f"to collect the calls that it has submitted, use: pool.attach({job!r}, partial=True)",
             )
         waiting: dict[TaskId, _AttachedTask] = {}
         routes: dict[str, Route] = {}

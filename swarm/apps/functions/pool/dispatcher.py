@@ -326,8 +326,8 @@ class Dispatcher:
         """Finish a future of a dispatcher that has stopped."""
         if self._error is not None:
             fail(future, _describe_break(self._error))
-        elif self._is_graceful:
-            hint = "use pool.get_future(future.id) or pool.attach(JOB)"
+        elif self._is_graceful and self._session is not None:
+            hint = f"use pool.get_future(future.id) or pool.attach({self._session.run.job!r})"
             fail(future, SwarmError("the pool has detached from this call", hint=hint), is_reported=False)
         else:
             force_cancel(future)
