@@ -61,7 +61,9 @@ _HINTS: Final = {
 }
 
 #: Every call repeats the checksums of a directory's hidden files, so this replaces more than ``_MAX_HIDDEN`` of them.
-ANY_HIDDEN: Final = (-1,)
+ANY_HIDDEN: Final = -1
+#: The same for the directories that lack such files.
+ANY_DIRECTORY: Final = -2
 _MAX_HIDDEN: Final = 200
 
 FileName = Annotated[str, Meta(max_length=255, pattern=r"\A(?!\.\.?\Z)[^/\x00]+\Z")]
@@ -76,13 +78,20 @@ class InputFile(msgspec.Struct, frozen=True, omit_defaults=True):
     name: FileName
     is_directory: bool = False
     #: The ``hash_hidden`` of the paths within it that were not sent. A call that looks for such a path has a gap.
-    hidden: Annotated[tuple[int, ...], Meta(max_length=_MAX_HIDDEN)] = ()
+    #: So has one that gives a subprocess a directory whose path is among them. ``.`` is the input itself.
+    hidden: Annotated[tuple[int, ...], Meta(max_length=2 * _MAX_HIDDEN)] = ()
 
     @classmethod
-    def for_path(cls, ref: ContentRef, path: Path, hidden: Collection[str] = ()) -> InputFile:
+    def for_path(
+        cls, ref: ContentRef, path: Path, hidden: Collection[str] = (), incomplete: Collection[str] = ()
+    ) -> InputFile:
         """Return the handle of an uploaded file or directory."""
-        checksums = tuple(map(hash_hidden, hidden)) if len(hidden) <= _MAX_HIDDEN else ANY_HIDDEN
+        checksums = _hash_all(hidden, ANY_HIDDEN) + _hash_all(incomplete, ANY_DIRECTORY)
         return cls(ref.cid, ref.size_bytes, name_file(path), path.is_dir(), checksums)
+
+
+def _hash_all(paths: Collection[str], wildcard: int) -> tuple[int, ...]:
+    return tuple(map(hash_hidden, paths)) if len(paths) <= _MAX_HIDDEN else (wildcard,)
 
 
 def hash_hidden(relative_path: str) -> int:

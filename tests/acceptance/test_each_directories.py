@@ -51,3 +51,15 @@ def test_a_file_of_git_is_a_gap_if_the_command_names_it(caller, data):
     done = each(caller, "test -f {}/.gitignore; echo $?", "data")
 
     assert (done.returncode, "--read data/.gitignore" in done.stderr) == (2, True)
+
+
+def test_a_checkout_is_refused_with_remedies_that_work(caller, data):
+    write_files(data, dict.fromkeys((".env", ".git/HEAD", ".venv/pyvenv.cfg", ".version"), ""))
+
+    refused = each(caller, LIST, "data")
+    named = each(caller, LIST, "data", "--read", "data/.git")
+
+    assert (refused.returncode, named.returncode, "move them" in refused.stderr) == (2, 2, False)
+    for remedy in ("--read data/.version", "git archive", "--accept-gaps"):
+        assert remedy in refused.stderr
+    assert "git bundle" in named.stderr

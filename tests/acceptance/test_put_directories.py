@@ -84,6 +84,32 @@ def test_only_a_call_that_looks_for_a_hidden_file_has_a_gap(client, functions, d
             next(values)
 
 
+def test_a_subprocess_has_the_gap_if_it_gets_a_directory_that_lacks_hidden_files(client, functions, data):
+    write_files(data, dict.fromkeys(("v1 copy/a.csv", "v2/b.csv", "v2/.gitkeep", "v2/.DS_Store", "v2/.cache/x"), ""))
+    gaps = {
+        "subprocess.run(['ls', data / 'absent', data], check=True)": "data/",
+        "subprocess.call(['tar', '-cf', '/dev/null', '-C', data.parent, data.name])": "data/",
+        "subprocess.call(['ls'], cwd=data / 'latest')": "data/latest/",
+        "os.system(f'grep -r x \"{data}\"/v1/')": "data/v1/",
+        "os.system(f'grep -r x {data}/v?')": "data/v1/",
+        "[os.chdir(data), os.system('ls')]": "data/",
+    }
+    harmless = (
+        "subprocess.call(['cat', data / 'v1/a.csv', data / 'v1 copy/a.csv'])",
+        "os.system(f'cat \"{data}\"/v1/a.csv {data}/v1/*.csv')",
+        "subprocess.call(['ls', '/', data / 'v2'], cwd=data / 'v2')",
+    )
+    with swarm.Pool(1, client=client) as pool:
+        handle = pool.put(data)
+        for command in harmless:
+            assert result(pool.submit(functions.evaluate, handle, command)) == 0
+        for command, directory in gaps.items():
+            error = pool.submit(functions.evaluate, handle, command).exception(TEST_TIMEOUT_S)
+            assert isinstance(error, GapError), command
+            assert "gave a subprocess a directory" in str(error)
+            assert directory in str(error).split()
+
+
 def test_a_hidden_file_stays_even_if_gaps_are_accepted_and_can_be_put_by_itself(lab, functions, data):
     history = data / ".bash_history"
     with swarm.Pool(client=lab.connect(), accept_gaps=True) as pool:
@@ -99,6 +125,26 @@ def test_a_directory_with_very_many_hidden_files_has_the_same_gap(lab, functions
         assert result(pool.submit(functions.evaluate, handle, LIST)) == ["latest/a.csv", "v1/a.csv"]
         with pytest.raises(GapError, match=r"data/\._7\.csv"):
             result(pool.submit(functions.evaluate, handle, "(data / '._7.csv').exists()"))
+
+
+@pytest.mark.parametrize(("name", "has_gap"), [(".gitkeep", False), (".done", True)])
+def test_very_many_hidden_files_are_a_subprocesss_gap_only_if_it_may_miss_them(lab, functions, tmp_path, name, has_gap):
+    write_files(tmp_path / "runs", {f"{number}/{name}": "" for number in range(300)} | {"a.csv": ""})
+    with swarm.Pool(client=lab.connect()) as pool:
+        handle = pool.put(tmp_path / "runs")
+        assert result(pool.submit(functions.evaluate, handle, "subprocess.call(['cat', data / 'a.csv'])")) == 0
+        error = pool.submit(functions.evaluate, handle, "subprocess.call(['ls', data])").exception(TEST_TIMEOUT_S)
+        assert isinstance(error, GapError) if has_gap else error is None
+
+
+def test_the_traceback_of_a_refused_directory_has_the_remedies(lab, data):
+    (data / "notes").symlink_to("../private")
+    (data / "id_rsa").touch()
+    (data.parent / "main.py").write_text("import swarm\nwith swarm.Pool() as pool:\n    pool.put('data')")
+
+    error = lab.run_program(data.parent / "main.py").stderr
+
+    assert ("cp -rL" in error, "pool.put(FILE)" in error) == (True, True), error
 
 
 def test_an_included_directory_has_the_gap_too(lab, data):

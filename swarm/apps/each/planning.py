@@ -21,10 +21,10 @@ from swarm.apps.each.running import SHELL, Command, Source, check_hidden
 from swarm.apps.each.templates import VARIABLES, Template, expand
 from swarm.apps.functions.code.conda import find_program_environment
 from swarm.apps.functions.code.installed import Installed
-from swarm.apps.functions.privacy.directories import SentDirectory
+from swarm.apps.functions.privacy.directories import BOOKKEEPING, SentDirectory
 from swarm.apps.functions.privacy.files import check_file
 from swarm.apps.functions.privacy.known import list_secrets
-from swarm.apps.functions.privacy.names import is_secret_path
+from swarm.apps.functions.privacy.names import check_named, is_secret_path
 from swarm.apps.functions.privacy.search import search_data
 from swarm.apps.functions.privacy.variables import is_terminal_variable
 from swarm.apps.functions.programs import read_script
@@ -42,8 +42,6 @@ _LOCALE_VARIABLE: Final = re.compile(r"TZ|LANG|LANGUAGE|LC_\w+")
 _LOG_SUFFIXES: Final = ("-wal", ".wal")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _PATH: Final = re.compile(r"[\w./+-]+")
-#: Git, Jupyter and macOS leave these among ordinary data. A command misses one only if it names it.
-_BOOKKEEPING: Final = re.compile(r"\.(gitattributes|gitignore|gitkeep|keep|ipynb_checkpoints|localized|_.+)")
 _MAX_LISTED: Final = 20
 _ACCEPT_HINT: Final = "if that cannot change the results, use --accept-gaps"
 
@@ -249,16 +247,16 @@ class Plan:
         # Nothing observes a command, so it may look for any hidden file.
         missed = [os.path.join(directory, one) for one in sent.list_hidden() if self._may_need(os.path.basename(one))]
         if missed and not self.accepts_gaps:
-            remedy = "move them out of it"
-            if not any(map(is_secret_path, missed)):
-                remedy = f"to let the workers' owners see one, name it, as in: --read {quote(missed[0])}"
+            remedy = "use a copy without them; git archive makes one of a repository"
+            if sendable := [one for one in missed if not (is_secret_path(one) or check_named(one))]:
+                remedy += f"\nto let the workers' owners see one, name it, as in: --read {quote(sendable[0])}"
             heading = f"hidden files are not sent with {quote(directory)}, but a command may look for these:"
             message = format_list(heading, list(map(quote, missed)), _MAX_LISTED)
             raise GapError(message, hint=f"{remedy}\n{_ACCEPT_HINT}")
         return sent.members
 
     def _may_need(self, hidden_name: str) -> bool:
-        return hidden_name in self._names or not _BOOKKEEPING.fullmatch(hidden_name)
+        return hidden_name in self._names or not BOOKKEEPING.fullmatch(hidden_name)
 
     def _refuse_secret_files(self, path: str) -> None:
         if os.path.isdir(path):

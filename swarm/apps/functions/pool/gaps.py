@@ -31,6 +31,13 @@ def build_hidden_error(function: str, reports: Iterable[EnvironmentReport | None
     names = [escape_line(name) for one in reports if one for kind, name in one.observations if kind == Kind.HIDDEN]
     if not names:
         return None
+    if names[0].endswith("/"):
+        remedy = (
+            "Give the subprocess only files, or put a copy without hidden files. "
+            "For a repository's history, put a file from git bundle."
+        )
+        cause = f"{function}() gave a subprocess a directory whose hidden files are not sent:"
+        return build_gap_error(remedy, cause, names)
     remedy = _PRIVATE_REMEDY if is_secret_path(names[0]) else "Pass the file by itself, with pool.put(path)."
     cause = f"{function}() looked for a hidden file, which is not sent with its directory:"
     return build_gap_error(remedy, cause, names)

@@ -127,7 +127,9 @@ class SharedSwarm:
             file_hint="move them out of it; to send one, name it by itself: pool.put(FILE)",
         )
         ref = run.client._upload_directory(run.job, path, directory.members)
-        return InputFile.for_path(ref, path, () if self.accepts_gaps else directory.list_hidden())
+        if self.accepts_gaps:
+            return InputFile.for_path(ref, path)
+        return InputFile.for_path(ref, path, directory.list_hidden(), directory.list_incomplete())
 
     def connect(self, resources: ExitStack) -> Client:
         """Return the client for a job. Closing ``resources`` releases it."""

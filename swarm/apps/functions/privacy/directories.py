@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -15,6 +16,8 @@ from swarm.errors import ConfigurationError
 from swarm.system.text.counts import format_list
 from swarm.system.text.paths import show_path
 
+#: Git, Jupyter and macOS leave these among ordinary data. A command misses one only if it names it.
+BOOKKEEPING: Final = re.compile(r"\.(gitattributes|gitignore|gitkeep|keep|ipynb_checkpoints|localized|_.+)")
 _MAX_LISTED: Final = 50
 
 
@@ -36,7 +39,10 @@ class SentDirectory:
         self.path: Final = path
         top = os.path.realpath(path)
         if reason := check_named(top):
-            raise ConfigurationError(f"{path} cannot be sent, because {reason}")
+            hint = "copy the files that are needed and have no secrets to another directory, and send that"
+            if os.path.basename(top) == ".git":
+                hint = "to send the history, write it to a file with git bundle, and name that file"
+            raise ConfigurationError(f"{path} cannot be sent, because {reason}", hint=hint)
         roots = tuple(sorted({top, *map(os.path.realpath, named)}, reverse=True))  # the innermost comes first
         layout = Layout(directory=top, home=os.path.expanduser("~"), shared=roots)
         inner = [root for root in roots if find_root(root, [top])]
@@ -55,6 +61,11 @@ class SentDirectory:
     def list_hidden(self) -> list[str]:
         """Return the hidden paths that stay, apart from caches, which nobody misses."""
         return [one for one in self.withheld if _is_hidden(one) and not CACHE_NAME.fullmatch(os.path.basename(one))]
+
+    def list_incomplete(self) -> list[str]:
+        """Return the directories in or below which a program such as ``tar`` would miss a hidden path."""
+        missed = (Path(one) for one in self.list_hidden() if not BOOKKEEPING.fullmatch(os.path.basename(one)))
+        return sorted({str(parent) for one in missed for parent in one.parents})
 
     def check_visible(self, link_hint: str, file_hint: str) -> None:
         """Raise ``ConfigurationError`` if a path stays that is not hidden. Any listing or pattern would miss it."""
