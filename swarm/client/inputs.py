@@ -71,6 +71,16 @@ def upload_input(
         return _upload(connection, job, opened, layout)
 
 
+def refuse_outward_links(top: Path) -> None:
+    """Raise ``ConfigurationError`` if a link below a directory leads out of it."""
+    real_top = os.path.realpath(top)
+    for parent, directories, files in os.walk(top):
+        for link in filter(Path.is_symlink, (Path(parent, name) for name in (*directories, *files))):
+            if link.exists() and not link.resolve().is_relative_to(real_top):
+                message = f"{top} was not sent, because {link} links to {link.resolve()}"
+                raise ConfigurationError(message, hint="to send the target too, upload a copy from cp -rL")
+
+
 @contextlib.contextmanager
 def _open_source(source: Path | bytes, members: Container[str] | None) -> Iterator[_Source]:
     if isinstance(source, bytes):

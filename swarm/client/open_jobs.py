@@ -101,19 +101,21 @@ class OpenJobCalls:
         """Upload a file, a directory or a value of up to 8 GB for a job's tasks. It is kept until the job is deleted.
 
         Only workers that hold a task with this input can read it. Large files that you have uploaded before are not
-        sent again. A directory is sent as a tar archive, with its symbolic links followed.
+        sent again. A directory is sent as a tar archive, with its hidden files, and with copies for its links.
 
         Raises:
             UnsupportedValue: The input is too large, or is or contains a special file or a broken link.
-            ConfigurationError: The file changed during the upload.
+            ConfigurationError: A link leads out of the directory, or the file changed during the upload.
             OSError: The file cannot be read.
         """
-        from swarm.client.inputs import upload_input
+        from swarm.client.inputs import refuse_outward_links, upload_input
 
+        if not isinstance(source, bytes):
+            refuse_outward_links(source)
         return upload_input(self._connection, job, source)
 
-    def _upload_directory(self, job: JobId, directory: Path, members: Container[str]) -> ContentRef:
-        """Upload the files and directories that have these paths within a directory."""
+    def _upload_directory(self, job: JobId, directory: Path, members: Container[str] | None) -> ContentRef:
+        """Upload the members that have these paths within a directory, or all. Links may lead anywhere."""
         from swarm.client.inputs import upload_input
 
         return upload_input(self._connection, job, directory, members)

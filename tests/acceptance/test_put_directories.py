@@ -67,6 +67,8 @@ def test_a_link_that_leads_out_is_refused(lab, data):
 
     with swarm.Pool(client=lab.connect()) as pool, pytest.raises(ConfigurationError, match="data/notes: it links to"):
         pool.put(data)
+    with pytest.raises(ConfigurationError, match="data/notes links to"):
+        lab.connect().upload_input(pool.job, data)
 
 
 def test_only_a_call_that_looks_for_a_hidden_file_has_a_gap(client, functions, data):

@@ -214,7 +214,7 @@ class LocalSwarm(SharedSwarm):
 
     def upload(self, run: Run, path: Path) -> InputFile:
         """Upload all of a directory, because nothing leaves this machine."""
-        return InputFile.for_path(run.client.upload_input(run.job, path), path)
+        return InputFile.for_path(run.client._upload_directory(run.job, path, None), path)
 
     def connect(self, resources: ExitStack) -> Client:
         client = self._reuse_or_open()
