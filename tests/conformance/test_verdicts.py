@@ -200,14 +200,15 @@ def check_commands(case, swarm, job):
 
 
 def check_outputs(case, swarm, job):
-    """Only a complete run may replace a file of seven rows with fewer."""
+    """Only a complete run without doubts may replace a file of seven rows with fewer."""
+    may_replace = case.is_complete and case.severity != "doubt"
     full = "t\n" + "Tea\n" * 7
     for command in (["results", job], ["parse", job, *case.extract]):
         output = Path(f"{command[0]}.csv")
         output.write_text(full)
         result = swarm(*command, "-o", output.name)
         check_printed(case, result, is_quiet=True)
-        assert (result.code, output.read_text() == full) == ((0, False) if case.is_complete else (6, True)), command
+        assert (result.code, output.read_text() == full) == ((0, False) if may_replace else (6, True)), command
     for _ in range(2):  # the second export skips the results that the table has
         check_printed(case, swarm("results", job, "-o", "teas.sqlite"), is_quiet=True)
 
