@@ -81,6 +81,10 @@ class Proxy:
                 continue
             server.settimeout(None)
             with self._lock:
+                if self._closing.is_set():  # the other sockets may be closed already
+                    client.close()
+                    server.close()
+                    return
                 self._sockets |= {client, server}
             self._spawn(self._pump, client, server, self._upstream(server))
             self._spawn(self._pump, server, client, self._downstream(client))
