@@ -17,9 +17,11 @@ from contextlib import closing
 from pathlib import Path
 
 import httpx
+import psutil
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
+from harness.scene import until
 from swarm.apps.crawler.outputs.formats import write_rows
 from swarm.apps.crawler.outputs.rows import rows_of
 from swarm.client import Client
@@ -252,6 +254,8 @@ def test_signal_exits_cleanly_while_root_hangs(
     command = subprocess.Popen([*PROGRAM, "results", "-o", "rows"], stderr=subprocess.PIPE, text=True)
     try:
         assert hanging.wait(TEST_TIMEOUT_S)
+        # An interrupt within a constructor of http.client makes its finalizer print a traceback.
+        until(lambda: psutil.Process(command.pid).status() == psutil.STATUS_SLEEPING, "the wait for the response")
         command.send_signal(number)
         _, err = command.communicate(timeout=TEST_TIMEOUT_S)
     finally:
