@@ -201,7 +201,7 @@ def check_commands(case, swarm, job):
 
 def check_outputs(case, swarm, job):
     """Only a complete run without doubts may replace a file of seven rows with fewer."""
-    may_replace = case.is_complete and case.severity != "doubt"
+    may_replace = case.is_complete and (case.severity != "doubt" or case.rows == 7)
     full = "t\n" + "Tea\n" * 7
     for command in (["results", job], ["parse", job, *case.extract]):
         output = Path(f"{command[0]}.csv")
