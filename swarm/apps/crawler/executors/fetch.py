@@ -28,7 +28,7 @@ _ANY_BUT_ERRORS = frozenset(range(100, 400))
 class FetchSpec(PageSpec, frozen=True):
     """The spec of a ``fetch`` task. ``ok_status`` defaults to all statuses below 400."""
 
-    ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] = _ANY_BUT_ERRORS
+    ok_status: Annotated[frozenset[HttpStatus], Meta(min_length=1)] | None = None
 
 
 class Fetch(ListExecutor):
@@ -51,7 +51,7 @@ class Fetch(ListExecutor):
         spec = self.read(task.spec)
 
         async def process(capture: Capture) -> UrlOutcome:
-            await self._check_page(task, capture, tools, spec.ok_status)
+            await self._check_page(task, capture, tools, spec.ok_status or _ANY_BUT_ERRORS)
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
             return await store_page(page, tools, {}, look=describe_look(task, page, b""))
 

@@ -115,6 +115,14 @@ async def test_fetch_fails_on_an_error_status(status: int, reason: str) -> None:
     assert (await expect_failure(Fetch(), {"/": reply(b"no", status)}, ["/"])).reason == reason
 
 
+async def test_stored_fetch_task_may_have_null_for_its_statuses() -> None:
+    execution, _, _ = await run(
+        Fetch(), {"/": reply(b"tea"), "/gone": reply(b"no", 404)}, ["/", "/gone"], {"ok_status": None}
+    )
+
+    assert [outcome.reason for outcome in execution.outcomes] == [None, "http_4xx"]
+
+
 @pytest.mark.parametrize("status", [201, 404, 410, 500, 503])
 async def test_fetch_accepts_the_error_statuses_of_its_spec(status: int) -> None:
     spec = {"ok_status": [status]} if status >= 400 else {}
