@@ -203,6 +203,14 @@ def test_only_unhandled_download_errors_make_a_run_incomplete(root: Root, tmp_pa
     assert "1 request failed: connect" in log
 
 
+def test_redirect_loop_of_robots_txt_loses_no_page(root: Root, tmp_path: Path) -> None:
+    with open_site(DOWNLOAD_PAGES | {"/robots.txt": reply(b"", 302, {"Location": "/robots.txt"})}) as site:
+        arguments = choose_downloads("files", site.url, tmp_path / "items.jsonl")
+        finish(start(root, tmp_path, *arguments, "-s", "ROBOTSTXT_OBEY=True", "-s", "REDIRECT_MAX_TIMES=2"))
+
+    assert len(read_items(tmp_path / "items.jsonl")) == 3
+
+
 @contextlib.contextmanager
 def quotes_site(directory: Path, held: dict[int, threading.Event]) -> Iterator[tuple[list[str], str]]:
     """Serve a chain of pages, some only after an event, and write the spider from the documentation."""
@@ -342,6 +350,8 @@ class Links(scrapy.Spider):
     custom_settings = {"ITEM_PIPELINES": {"scrapy.pipelines.files.FilesPipeline": 1}}
 
     async def start(self):
+        if hasattr(self, "login"):
+            await self.crawler.engine.download_async(scrapy.Request(self.login))
         yield scrapy.Request(self.url)
 
     def parse(self, response):
@@ -362,8 +372,10 @@ def test_only_a_key_in_a_start_url_needs_a_trusted_worker(scene: Scene, tmp_path
         "/tea?api_key=link": reply(b"<p>tea</p>", headers=HTML),
     }
     with open_site(pages) as site:
-        log = finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/?api_key=own"), code=1)
-        assert "a URL's api_key parameter counts as a credential" in " ".join(log.split())
+        for name in ("url", "login"):
+            arguments = ("-a", f"url={site.url}/", "-a", f"{name}={site.url}/?api_key=own")
+            log = finish(start(root, tmp_path, str(spider), *arguments), code=1)
+            assert "a URL's api_key parameter counts as a credential" in " ".join(log.split())
 
         finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/", "-s", f"FILES_STORE={tmp_path}/files"))
         assert {request.target for request in site.requests} >= pages.keys()

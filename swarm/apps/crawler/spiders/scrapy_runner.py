@@ -252,7 +252,8 @@ class Connection:
             try:
                 return redirect(middleware, redirected, request, *arguments)
             except exceptions.IgnoreRequest as exc:
-                if request.errback is None:
+                is_robots_txt = request.callback is NO_CALLBACK and request.meta.get("dont_obey_robotstxt")
+                if request.errback is None and not is_robots_txt:
                     self._record_download_error(request, exc)
                 raise
 
@@ -361,11 +362,9 @@ def _add_credentials(proxy: str, credentials: bytes) -> str:
 
 
 def _is_start_request(request: Request) -> bool:
-    """Return whether no page has led to a request. A link or a redirect may inherit its start request's meta."""
+    """Return whether no page has led to a request. Scrapy's own mark misses those that are given to the engine."""
     if request.meta.get("depth") or "redirect_urls" in request.meta:
         return False
-    if scrapy.version_info >= (2, 13):
-        return bool(request.meta.get("is_start_request"))
     return request.callback is not NO_CALLBACK  # a pipeline's downloads have no depth
 
 
