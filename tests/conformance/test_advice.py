@@ -137,6 +137,14 @@ def test_a_listed_url_with_an_error_status_says_how_to_check_links(swarm, site, 
     assert ("run the job again" in summary) == (status == 500)
 
 
+def test_the_statuses_for_checking_links_include_those_that_worked(swarm, site):
+    site.pages |= {"/a": 202, "/b": 404}
+
+    result = swarm("submit", f"{site.url}/a", f"{site.url}/b", "-o", "a.jsonl")
+
+    assert '{"ok_status":[200,202,404]}' in result.err
+
+
 def test_a_mistyped_spec_must_be_corrected(swarm, site):
     summary = " ".join(swarm("submit", site.url, "--spec", '{"ok_statuses": [404]}', "-o", "a.jsonl").err.split())
 

@@ -190,6 +190,8 @@ class ReportBuilder:
             self._totals.is_start_skipped |= page.is_skipped
             if page.reason is not None:
                 failures.append(PageFailure.read(page.url or result.subject, page.reason, page.detail))
+            elif page.status:
+                self._failures.ok_statuses.add(page.status)
         for failure in failures:
             self._failures.add(
                 key, failure, is_requested=result.role in ("detail", "file"), is_fetch=result.kind == "fetch"

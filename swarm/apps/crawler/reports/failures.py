@@ -128,6 +128,8 @@ class FailureLog:
         self._database: ScratchDatabase | None = None
         #: The error statuses of ``fetch`` tasks, which ``ok_status`` could accept.
         self._fetch_statuses: set[int] = set()
+        #: Those of the pages that succeeded. ``ok_status`` must list them too, because it replaces the default.
+        self.ok_statuses: Final = {HTTPStatus.OK.value}
 
     def add(self, task: str, failure: PageFailure, *, is_requested: bool = False, is_fetch: bool = False) -> None:
         """Record a failure. ``is_requested`` is true if the job's options asked for the page, as ``--detail`` does."""
@@ -189,7 +191,8 @@ class FailureLog:
         for url, reason, detail, is_gap, count, checksum, _ in self._database.connection.execute(sql).fetchall():
             failure = PageFailure.read(url, reason, detail)
             severity = Severity.GAP if is_gap else Severity.NOTE
-            yield _build_finding(self._job, failure, severity, count, checksum=checksum, statuses=self._fetch_statuses)
+            statuses = self.ok_statuses | self._fetch_statuses if failure.status in self._fetch_statuses else set()
+            yield _build_finding(self._job, failure, severity, count, checksum=checksum, statuses=statuses)
 
 
 def _mark_categories(database: ScratchDatabase, navigation: Navigation) -> None:
@@ -219,8 +222,8 @@ def _build_finding(
     outcome = f"failed: {failure.reason}"
     usual = _CORRECTIONS.get(failure.reason, "run the job again, or use `swarm retry {job}`")
     remedy = failure.build_job_remedy(job.id, usual) if severity is Severity.GAP else ()
-    if failure.status in statuses:
-        spec = encode({"ok_status": [200, *sorted(statuses)]}).decode()
+    if statuses:
+        spec = encode({"ok_status": sorted(statuses)}).decode()
         remedy += build_remedy("; to check links, accept error statuses with `--spec {spec}`", spec=spec)
     if failure.reason == Reason.ROBOTS:
         outcome = "disallowed by robots.txt"
