@@ -69,6 +69,7 @@ def _list_parameters(text: str) -> list[tuple[str, str]]:
         return []
     parameters: list[tuple[str, str]] = _PARAMETER.findall(decoded)
     if decoded != text:
+        text = re.sub(r"(?i)%5[BD]", lambda bracket: unquote(bracket[0]), text)
         parameters += [(name, unquote(value)) for name, value in _PARAMETER.findall(text)]
     return parameters
 

@@ -22,6 +22,7 @@ JWT = "eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxMjM0NTY3ODkwIn0.dozjgNryP4J3jVmNHl0w5N"
         ("?user%5Bpassword%5D=1234", "password"),
         ("?password=%23hunter22", "password"),
         ("?password=p%26ss", "password"),
+        ("?user%5Bpassword%5D=%23hunter22", "password"),
         (";jsessionid=A1B2C3", "jsessionid"),
         ("#access_token=hunter", "access_token"),
         ("?next=%2F%3Ftoken%3D9f86d081884c7d65", "token"),
