@@ -33,7 +33,7 @@ def build_hidden_error(function: str, reports: Iterable[EnvironmentReport | None
         return None
     if names[0].endswith("/"):
         remedy = (
-            "Give the subprocess only files, or put a copy without hidden files. "
+            "Give the subprocess only files, and run it outside this directory, or put a copy without hidden files. "
             "For a repository's history, put a file from git bundle."
         )
         cause = f"{function}() gave a subprocess a directory whose hidden files are not sent:"
