@@ -14,6 +14,7 @@ import trio
 
 from swarm.model import RefusalCode, Status
 from swarm.protocol.poll import Done, Failed, Grant
+from swarm.system.text.secrets import mask_secrets
 from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.leasing.effects import (
     Decision,
@@ -100,7 +101,8 @@ class Dispatch:
                 log.info("task_completed", **context, result=entry.cid, ran_s=round(entry.ran_s, 3))
             else:
                 self._counters.tasks_failed += settled.status != Status.PENDING  # unless it was handed over
-                log.info("task_failed", **context, why=entry.reason, detail=entry.detail, now=settled.status)
+                detail = " ".join(map(mask_secrets, entry.detail.split(" ")))  # a URL in it may have a key
+                log.info("task_failed", **context, why=entry.reason, detail=detail, now=settled.status)
             self._pending.settle(entry, taken=isinstance(entry, Done))
             self._uploads.record_response(entry)
         elif settled.verdict is Decision.UNREADABLE and isinstance(entry, Done):

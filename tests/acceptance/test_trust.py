@@ -136,6 +136,18 @@ def test_list_that_was_refused_at_a_late_key_resumes(scene: Scene) -> None:
         assert [(job.total, job.trusted_only) for job in client.jobs()] == [(len(queries), False)]
 
 
+def test_key_of_a_failed_url_stays_out_of_the_logs(scene: Scene) -> None:
+    site = scene.closing.enter_context(open_site(PAGES))
+    root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
+    worker = scene.worker(root, *LOCAL, "--p2p", "off", name="own", link=root.url)
+
+    scene.swarm("submit", f"{site.url}/gone?api_key=hunter2", "--detach")
+
+    (failure,) = until(lambda: worker.process.events("task_failed"), "the failure", guard=[worker.process])
+    assert failure["detail"] == f"{site.url}/gone?api_key=*** returned HTTP 404"
+    assert "hunter2" not in worker.process.log.read_text() + root.process.log.read_text()
+
+
 def start_root_with_absent_trusted_worker(scene: Scene) -> tuple[Root, dict[str, str]]:
     """Return the root, and the environment of its commands."""
     root = scene.root(*LOCAL, "--p2p", "off", "--host-rate", "0")
