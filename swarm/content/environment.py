@@ -13,7 +13,7 @@ from msgspec import Meta
 from swarm.content.file_uses import TaskUses
 
 #: The versions of Python on which sent code can run.
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 OWN_PYTHON: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 #: A worker has such a label for each version that it has, or may download.
 PYTHON_LABEL_PREFIX: Final = "python:"

@@ -148,7 +148,7 @@ def test_a_command_with_an_old_interpreter_runs_plainly(swarm, directory):
     done = swarm("python", "tool", "a")
     assert (done.returncode, done.stdout) == (7, f"-s {script} a\n")
     notice = " ".join(done.stderr.split())
-    assert notice == f"tool runs as under python, because {python} is Python 3.8, and workers need 3.11 to 3.14."
+    assert notice == f"tool runs as under python, because {python} is Python 3.8, and workers need 3.11 to 3.15."
     for option in ("--dry-run", "--no-local"):
         done = swarm("python", option, "tool")
         assert (done.returncode, done.stdout) == (2, "")

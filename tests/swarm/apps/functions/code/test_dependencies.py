@@ -194,7 +194,7 @@ def test_script_metadata_prefers_installed_versions(project, index, requirement,
     install(project, "tinymath", "1.0")
     metadata = f'# requires-python = ">=3.13.1"\n# dependencies = ["{requirement}", "task-swarm @ file:///swarm"]'
     bundle = collect(project, {"job.py": f"# /// script\n{metadata}\n# ///\nimport tinymath"})
-    assert (list_pins(bundle), bundle.dependencies.pythons) == ({"tinymath": version}, ("3.13", "3.14"))
+    assert (list_pins(bundle), bundle.dependencies.pythons) == ({"tinymath": version}, ("3.13", "3.14", "3.15"))
     assert bundle.dependencies.warnings == ("Workers install tinymath 2.0, but this program has 1.0.",) * (
         version == "2.0"
     )
