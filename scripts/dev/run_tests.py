@@ -10,6 +10,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -149,11 +150,12 @@ def run_checks(checks: Mapping[str, str], progress: Path) -> list[str]:
     names = [name for name in checks if name not in passed]
 
     def run_check(name: str) -> bool:
+        started = time.monotonic()
         done = capture(checks[name])
         if done.returncode:
             print(f"FAILED  {name}: {checks[name]}\n{indent(done.stdout, ' ' * 8)}", flush=True)
             return False
-        print(f"ok      {name}\n", end="", flush=True)
+        print(f"ok      {name} ({time.monotonic() - started:.0f} s)\n", end="", flush=True)
         with progress.open("a") as file:
             file.write(f"{name}\n")
         return True
@@ -207,6 +209,8 @@ def main() -> None:
         print("running only tests, without the other checks, because there are arguments for pytest", flush=True)
         plan = attrs.evolve(plan, checks={})
     is_ci = os.environ.get("CI") == "true"
+    if is_ci:
+        arguments.append("--cpu-report")
     if is_ci and plan is DEFAULT:
         arguments.append(f"--cpu-limit={QUICK_TEST_LIMIT_S}")
     os.environ["PATH"] = os.pathsep.join([str(Path(sys.executable).parent), *os.get_exec_path()])

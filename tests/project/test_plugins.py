@@ -1,6 +1,7 @@
 """The plugins that decide which tests run."""
 
 import os
+import re
 import subprocess
 import sys
 import textwrap
@@ -9,10 +10,12 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
+from tests.plugins.cpu_report import open_task_clock
 
 pytestmark = pytest.mark.slow
 
-PLUGINS = ["xdist.plugin", *(f"tests.plugins.{name}" for name in ("services", "selection", "progress", "cpu_limit"))]
+OWN_PLUGINS = ("services", "selection", "progress", "cpu_limit", "cpu_report")
+PLUGINS = ["xdist.plugin", *(f"tests.plugins.{name}" for name in OWN_PLUGINS)]
 KINDS = """
     @pytest.fixture
     def server(needs_redis): ...
@@ -100,3 +103,23 @@ def test_a_costly_test_must_be_marked(run_tests):
     outcomes, output = run_tests(source, "--cpu-limit=0.1")
     assert outcomes == {"costly": "FAILED", "marked": "PASSED"}
     assert "add @pytest.mark.slow" in output
+
+
+def test_a_file_is_charged_for_a_process_that_nobody_waits_for(run_tests):
+    source = """
+        def test_orphan():
+            exited, running = os.pipe()
+            if os.fork() == 0:
+                if os.fork() == 0:
+                    while time.process_time() < 1.1: ...
+                os._exit(0)
+            os.close(running)
+            os.read(exited, 1)
+    """
+    _, output = run_tests(source, "-n1", "--cpu-report")
+    if "CPU time, including subprocesses" not in output:
+        with pytest.raises(OSError, match="Errno") as refusal:
+            open_task_clock()
+        pytest.skip(f"perf_event_open: {refusal.value.strerror}")
+    figures = {name: float(seconds) for seconds, name in re.findall(r"([\d.]+) s  (.+)", output)}
+    assert 1 <= figures["test_it.py"] <= figures["total"]
