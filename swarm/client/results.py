@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import attrs
 import msgspec
-import orjson
 
 from swarm.client.call_records import convert_record
 from swarm.client.downloads import name_file
@@ -292,6 +291,8 @@ def _convert_call(manifest: Manifest, record: bytes, files: dict[str, Cid]) -> l
 
 
 def _parse_lines(data: bytes, source: str) -> list[dict[str, Any]]:
+    import orjson  # programs import this module, and may lack it
+
     records = [orjson.loads(line) for line in data.splitlines() if line]
     if not all(isinstance(record, dict) for record in records):
         raise MalformedInput(f"a record in {source} is not a JSON object")

@@ -11,7 +11,6 @@ from pathlib import PosixPath, PurePosixPath
 from typing import Any, Final, NamedTuple
 
 import msgspec
-import orjson
 
 from swarm.content.call_values import from_json
 from swarm.content.calls import MAX_INLINE_BYTES, Call
@@ -89,7 +88,7 @@ def _format_arguments(call: Call) -> str:
         return f"<{format_bytes(len(call.arguments))} of arguments>"
     try:
         args, kwargs = _parse_binary(call.arguments) if call.is_base64 else _parse_json(call.arguments)
-    except (MalformedInput, msgspec.DecodeError, ValueError, IndexError, TypeError):
+    except (MalformedInput, msgspec.DecodeError, ValueError, IndexError, TypeError, RecursionError):
         return "<invalid arguments>"
     # Each argument takes at least one character, so later ones would be cut anyway.
     parts = [_format_value(value, _MAX_DEPTH) for value in args[:MAX_CALL_CHARS]]
@@ -98,7 +97,7 @@ def _format_arguments(call: Call) -> str:
 
 
 def _parse_json(text: str) -> tuple[list[Any], list[tuple[str, Any]]]:
-    match from_json(orjson.loads(text), lambda file: _Summary(f"file {file.name}")):
+    match from_json(msgspec.json.decode(text), lambda file: _Summary(f"file {file.name}")):
         case [list(args), dict(kwargs)]:
             return args, list(kwargs.items())
     raise ValueError("expected [ARGS, KWARGS]")

@@ -25,7 +25,6 @@ from pathlib import Path, PurePath
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
-import orjson
 from msgspec import Meta
 
 from swarm.content.scalars import MAX_VALUE_BYTES as MAX_VALUE_BYTES  # noqa: PLC0414
@@ -43,6 +42,8 @@ MAX_DEPTH: Final = 100
 _MAX_DECIMAL_BITS: Final = 2_000
 #: A shorter container is converted faster one item at a time.
 _MIN_BULK_ITEMS: Final = 8
+#: A list whose integers have at most 53 bits, and so are certain to stand for themselves.
+_SMALL_SCALARS: Final = list[Annotated[int, Meta(gt=-(2**53), lt=2**53)] | float | str | bool | None]
 _SIZE_HINT: Final = "split the work into smaller calls, pass an input with pool.put(path), or return swarm.File(path)"
 _TAGS: Final = frozenset({"$bytes", "$int", "$file", "$dict"})
 _SUPPORTED: Final = "use None, bool, int, float, str, bytes, list, tuple or dict"
@@ -255,8 +256,10 @@ class JsonConverter:
         if str in kinds and count_characters(items) > self._free_bytes:
             raise TooLarge
         try:
-            data = orjson.dumps(items, option=orjson.OPT_STRICT_INTEGER)
-        except orjson.JSONEncodeError:  # a large integer or a lone surrogate
+            if int in kinds:
+                msgspec.convert(items, _SMALL_SCALARS)
+            data = msgspec.json.encode(items)
+        except (msgspec.ValidationError, UnicodeEncodeError):  # a large integer or a lone surrogate
             return False
         may_hide_nan = float in kinds and b"null" in data
         if may_hide_nan and not all(map(math.isfinite, filter(float.__instancecheck__, items))):

@@ -10,7 +10,6 @@ from __future__ import annotations
 from typing import Annotated, Any, Final, Literal
 
 import msgspec
-import orjson
 from msgspec import Meta
 
 from swarm.content.environment import EnvironmentReport
@@ -249,6 +248,8 @@ def encode_manifest(manifest: Manifest) -> bytes:
     Raises:
         MalformedInput: It exceeds ``MAX_MANIFEST_BYTES`` or cannot be serialized, for example due to deep nesting.
     """
+    import orjson  # programs import this module, and may lack it
+
     try:
         body = orjson.dumps(msgspec.to_builtins(manifest), option=orjson.OPT_SORT_KEYS)
     except (orjson.JSONEncodeError, RecursionError) as exc:

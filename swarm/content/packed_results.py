@@ -5,8 +5,7 @@ from __future__ import annotations
 import contextlib
 from typing import Any, Final
 
-import orjson
-
+from swarm.content.call_json import dump_json
 from swarm.content.dropin_format import OBJECTS, PICKLE
 from swarm.content.serialization.json_forms import convert_node
 
@@ -27,7 +26,7 @@ def _convert_one(value: Any, size_bytes: int) -> Any:
         case {"$pickle": {"$bytes": str()}} if len(value) == 1:
             return {PICKLE: {"size_bytes": size_bytes}}
         case {"$objects": [*_, ["value", "@", int(index)]] as steps} if len(value) == 1:
-            with contextlib.suppress(LookupError, TypeError, ValueError):  # the steps are untrusted
+            with contextlib.suppress(LookupError, TypeError, ValueError, RecursionError):  # the steps are untrusted
                 return _Converter(steps).convert(index, 0)
             return {OBJECTS: {"size_bytes": size_bytes}}
     return value
@@ -37,7 +36,7 @@ class _Converter:
     def __init__(self, steps: Any) -> None:
         self._steps: Final = steps
         self._fills: Final = {step[2]: step for step in steps if step[0] == "fill"}
-        self._left_bytes = _MAX_GROWTH * len(orjson.dumps(steps))
+        self._left_bytes = _MAX_GROWTH * len(dump_json(steps))
 
     def convert(self, index: int, depth: int) -> Any:
         action = self._steps[index][0]
@@ -57,7 +56,7 @@ class _Converter:
         return _convert_pairs(filling[count:] + (["$items", items] if items else []))
 
     def _read_parts(self, step: Any, depth: int) -> list[Any]:
-        self._left_bytes -= len(orjson.dumps(step))
+        self._left_bytes -= len(dump_json(step))
         if self._left_bytes < 0 or depth > _MAX_DEPTH:
             raise ValueError("the value is too large or too deep")
         _, marks, *items = step

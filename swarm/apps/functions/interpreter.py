@@ -19,7 +19,7 @@ sys.path += [entry for entry in path if entry not in sys.path]
 try:
     from swarm.apps.functions.child import main
 except (ImportError, AttributeError, TypeError):
-    shared = {"attr", "attrs", "msgspec", "orjson", "typing_extensions"}
+    shared = {"attr", "attrs", "msgspec", "typing_extensions"}
     def forget(packages):
         for name in [name for name in sys.modules if name.partition(".")[0] in packages]:
             del sys.modules[name]

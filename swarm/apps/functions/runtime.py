@@ -10,7 +10,7 @@ from typing import Final
 
 #: Another version of Python needs its own build of the compiled ones.
 PURE_MODULES: Final = ("attr", "attrs", "cloudpickle", "swarm", "typing_extensions")
-COMPILED_MODULES: Final = ("msgspec", "orjson")
+COMPILED_MODULES: Final = ("msgspec",)
 
 
 def list_compiled_requirements(modules: Iterable[str] = COMPILED_MODULES) -> list[str]:

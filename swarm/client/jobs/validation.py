@@ -9,8 +9,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Literal
 
-import orjson
-
 from swarm.client.jobs.limits import check_limit
 from swarm.client.jobs.option_types import Kind, Option
 from swarm.errors import ConfigurationError, MalformedInput, SwarmError
@@ -139,6 +137,8 @@ def _read_file(name: str, label: str) -> bytes:
 
 
 def _parse_object(text: str | bytes, label: str) -> dict[str, Any]:
+    import orjson  # programs import this module, and may lack it
+
     try:
         value = orjson.loads(text)
     except orjson.JSONDecodeError as exc:

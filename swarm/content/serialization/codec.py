@@ -9,8 +9,9 @@ from pathlib import Path, PurePath
 from typing import Any
 
 import attrs
-import orjson
+import msgspec
 
+from swarm.content.call_json import dump_json
 from swarm.content.call_values import (
     MAX_VALUE_BYTES,
     InputFile,
@@ -113,7 +114,7 @@ class Codec:
                 if type(keywords) is list and set(map(type, keywords)) <= {str}:
                     return _split_arguments(values, keywords)
             else:
-                match from_json(orjson.loads(data), locate_listed):
+                match from_json(msgspec.json.decode(data), locate_listed):
                     case [list(args), dict(kwargs)]:
                         return args, kwargs
         raise MalformedInput("expected [ARGS, KWARGS]")
@@ -130,7 +131,7 @@ class Codec:
             if record[:1] == MARKER:
                 (value,) = Decoder(self.classes, open_file=open_file).decode(record, RESULT_TAG)
                 return value
-            document = orjson.loads(record)
+            document = msgspec.json.decode(record)
             if type(document) is not dict or RESULT_KEY not in document:
                 raise MalformedInput(f'it is not a single "{RESULT_KEY}" record')
             return from_json(document[RESULT_KEY])
@@ -152,11 +153,11 @@ class Codec:
         for keyword in values.keywords or ():
             converter.convert(keyword)
         if values.keywords is None:
-            data = orjson.dumps({RESULT_KEY: converted[0]}, option=orjson.OPT_APPEND_NEWLINE)
+            data = dump_json({RESULT_KEY: converted[0]}) + b"\n"
             size_bytes = len(data) - 1
         else:
             args, kwargs = _split_arguments(converted, values.keywords)
-            data = bytes(memoryview(orjson.dumps([args, escape_dict(kwargs)])))  # the original reserves a kilobyte
+            data = dump_json([args, escape_dict(kwargs)])
             size_bytes = len(data)
         if size_bytes > max_bytes:
             raise TooLarge

@@ -7,8 +7,8 @@ import hashlib
 from typing import Any, Final
 
 import msgspec
-import orjson
 
+from swarm.content.call_json import dump_json
 from swarm.content.calls import RESULT_KEY
 from swarm.content.serialization.json_forms import JSON_TAGS, convert_node, convert_scalars
 from swarm.content.serialization.layout import MARKER, READ_ERRORS, RESULT_TAG, read_record, split_pairs, split_record
@@ -88,4 +88,4 @@ def _hash(document: object) -> str:
 
 
 def _dump(document: object) -> bytes:
-    return orjson.dumps(document, option=orjson.OPT_SORT_KEYS)
+    return dump_json(document, sort_keys=True)

@@ -255,7 +255,6 @@ def test_the_light_modules_import_only_a_few_packages():
         "blake3",
         "cachetools",
         "msgspec",
-        "orjson",
         "swarm",
         "typing_extensions",
     }
