@@ -9,23 +9,24 @@ from __future__ import annotations
 import contextlib
 import gc
 import os
+import pkgutil
 import select
 import shutil
 import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from harness.pidfd import pidfd_open, pidfd_send_signal
 from harness.tied import make_run_directory, tied
+from swarm.system.process.connected import start_connected
 from swarm.system.process.fast_import import import_lean
 
 #: The variable with the path of the server's socket.
 SERVER_VARIABLE: Final = "TEST_PARSER_SERVER"
-_MODULES: Final = ("fields", "links", "unread", "xpath")
 _MESSAGE_BYTES: Final = 32
 
 
@@ -55,17 +56,26 @@ class _Fork:
             os.close(process)
 
 
-def _start_parser(command: Sequence[str], **options: Any) -> _Fork | subprocess.Popen[bytes]:
-    if address := os.environ.get(SERVER_VARIABLE):
-        return _Fork(address, options["stdin"])
-    return subprocess.Popen(command, **options)
+def _start_parser(
+    command: Sequence[str], environment: Mapping[str, str], *, niceness: int | None = None
+) -> tuple[_Fork | subprocess.Popen[bytes], socket.socket]:
+    address = os.environ.get(SERVER_VARIABLE)
+    if not address:
+        return start_connected(command, environment, niceness=niceness)
+    own_end, parser_end = socket.socketpair()
+    with parser_end:
+        parser = _Fork(address, parser_end.fileno())
+    if niceness is not None:
+        with contextlib.suppress(PermissionError):
+            os.setpriority(os.PRIO_PROCESS, parser.pid, niceness)
+    return parser, own_end
 
 
 def fork_parsers() -> None:
     """Make this process and its forks use the server while ``SERVER_VARIABLE`` is set."""
     from swarm.apps.crawler.parsing import parser_client  # the server must stay as small as a parser
 
-    vars(parser_client)["Popen"] = _start_parser
+    vars(parser_client)["start_connected"] = _start_parser
 
 
 @contextlib.contextmanager
@@ -112,9 +122,10 @@ def _serve(listener: socket.socket) -> None:
 
 def main() -> None:
     """Run the server or, in a fork, a parser."""
+    from swarm.apps.crawler import extract
     from swarm.apps.crawler.parsing import parser_process
 
-    import_lean(*(f"swarm.apps.crawler.extract.{name}" for name in _MODULES))
+    import_lean(*(module.name for module in pkgutil.walk_packages(extract.__path__, f"{extract.__name__}.")))
     gc.freeze()
     with socket.socket(fileno=os.dup(0)) as listener:
         _serve(listener)
