@@ -20,8 +20,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from harness.pidfd import pidfd_open, pidfd_send_signal
+from harness.pidfd import pidfd_send_signal
 from harness.tied import make_run_directory, tied
+from swarm.system.platform.pidfd import open_pidfd
 from swarm.system.process.connected import start_connected
 from swarm.system.process.fast_import import import_lean
 
@@ -116,7 +117,7 @@ def _serve(listener: socket.socket) -> None:
                 os.dup2(stream, 0)
                 os.dup2(stream, 1)
                 os.close(stream)
-                socket.send_fds(connection, [str(os.getpid()).encode()], [pidfd_open(os.getpid())])
+                socket.send_fds(connection, [str(os.getpid()).encode()], [open_pidfd(os.getpid())])
                 return
 
 

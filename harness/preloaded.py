@@ -29,9 +29,10 @@ from typing import Any, Final
 from harness.forked_parsers import fork_parsers
 from harness.network.netns import Namespace
 from harness.patience import TEST_TIMEOUT_S
-from harness.pidfd import pidfd_open, pidfd_send_signal
+from harness.pidfd import pidfd_send_signal
 from harness.tied import tied
 from harness.unsynced import skip_ledger_syncs
+from swarm.system.platform.pidfd import open_pidfd
 
 MAIN: Final = {"swarm": "swarm.cli.swarm", "swarm-worker": "swarm.cli.worker.program", "swarm-root": "rendezvous.cli"}
 #: Modules that a running root or worker needs.
@@ -81,7 +82,7 @@ class Process:
         request["keywords"] = pickle.dumps(keywords or {}).hex()
         self.pid: int = _call_server(request, out, err)
         self.returncode: int | None = None
-        self._process = pidfd_open(self.pid)
+        self._process = open_pidfd(self.pid)
 
     def poll(self) -> int | None:
         """Return the exit code, the negated signal number, or None if the process is still running."""

@@ -12,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from harness.pidfd import pidfd_open, pidfd_send_signal
+from harness.pidfd import pidfd_send_signal
 from harness.scene import PROJECT
 from harness.tied import make_run_directory, tied
+from swarm.system.platform.pidfd import open_pidfd
 
 #: Programs that start a service, print its PIDs and wait to be killed.
 RUNS = {
@@ -85,7 +86,7 @@ def test_killed_run_leaves_no_processes(services: str, tmp_path: Path) -> None:
         assert run.stdout is not None
         pids = [int(pid) for pid in run.stdout.readline().split()]
         assert pids, f"{services} didn't start"
-        pidfds = [pidfd_open(pid) for pid in pids]
+        pidfds = [open_pidfd(pid) for pid in pids]
         run.kill()
     try:
         assert [pid for pid, pidfd in zip(pids, pidfds, strict=True) if not _wait_for_exit(pidfd)] == []

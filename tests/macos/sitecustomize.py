@@ -48,6 +48,6 @@ def macos_fsync(descriptor):
 fcntl.fcntl, os.fsync = macos_fcntl, macos_fsync
 
 sys.platform = "darwin"
-for name in ("files", "processes", "resources", "sockets"):
+for name in ("files", "pidfd", "processes", "resources", "sockets"):
     importlib.import_module(f"swarm.system.platform.{name}")
 sys.platform = "linux"

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from swarm.apps.programs.hosts.client import ESCAPED_PREFIX, LISTENER
 from swarm.apps.programs.hosts.places import Place
+from swarm.system.platform.pidfd import open_pidfd
 from swarm.system.process.fast_import import configure_process, import_lean
 
 _TERMINAL_SIGNALS: Final = (
@@ -91,8 +92,8 @@ def _watch_program(pid: int, program: Program) -> None:
 
 
 def _wait_for_exit(pid: int) -> None:
-    with contextlib.suppress(AttributeError, OSError):  # only Linux 5.3 and later have such descriptors
-        select.select([os.pidfd_open(pid)], [], [])
+    with contextlib.suppress(OSError):  # only Linux 5.3 and later have such descriptors
+        select.select([open_pidfd(pid)], [], [])
         return
 
     import time

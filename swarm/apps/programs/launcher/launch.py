@@ -19,6 +19,7 @@ from swarm.apps.programs.launcher.commands import allow_variables, has_flag, loc
 from swarm.apps.programs.launcher.interpreters import find_python, find_runtime
 from swarm.client.login import has_login, uses_saved_login
 from swarm.errors import ConfigurationError
+from swarm.system.platform.pidfd import open_pidfd
 
 _STARTUP_DIRECTORY: Final = os.path.join(os.path.dirname(__file__), "startup")
 _PLACE_FLAGS: Final = frozenset({"--on", "--with-local", "--no-local"})
@@ -240,8 +241,8 @@ def _start_broker(*, is_local: bool, budget_wei: int | None, is_dormant: bool) -
 def _watch_process(pid: int) -> list[int]:
     """Return a descriptor that becomes readable when a process ends, unless the system has no such descriptors."""
     try:
-        return [os.pidfd_open(pid)]
-    except (AttributeError, OSError):
+        return [open_pidfd(pid)]
+    except OSError:
         return []
 
 
