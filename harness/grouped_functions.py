@@ -17,6 +17,8 @@ def _act(number, action, marks):
             runs = file.write(b".") and file.tell()
     if action == "raise" or (action == "flaky" and runs == 1):
         raise ValueError(number)
+    if action == "raise_with_pid":
+        raise ValueError(number, os.getpid())
     if action == "crash":
         os.kill(os.getpid(), signal.SIGKILL)
     if action == "hang":

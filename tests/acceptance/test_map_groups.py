@@ -126,14 +126,15 @@ def test_final_exception_runs_once_and_makes_the_export_incomplete(root, client,
     assert f"call {ODD}" in done.stderr
 
 
-def test_calls_that_all_fail_from_some_point_keep_their_own_errors(root, client, functions, tmp_path):
-    actions = dict.fromkeys(range(200, 400), "raise")
+def test_calls_that_all_fail_from_some_point_keep_their_errors_and_processes(root, client, functions, tmp_path):
+    actions = dict.fromkeys(range(200, 400), "raise_with_pid")
     with swarm.Pool(client=client) as pool:
         start(pool, functions.square, actions, tmp_path, calls=400)
 
     with swarm.Pool(client=client) as reader:
         errors = [future.exception(TEST_TIMEOUT_S) for future in reader.attach(pool.job)]
-    assert [error and error.args for error in errors] == [None] * 200 + [(number,) for number in actions]
+    assert [error and error.args[0] for error in errors] == [None] * 200 + list(actions)
+    assert len({error.args[1] for error in errors if error}) <= 2
     assert count_runs(tmp_path) == dict.fromkeys(actions, 1)
     assert sorted(row["call"] for row in export(root, pool.job, "--failed")[1]) == list(range(400))
 

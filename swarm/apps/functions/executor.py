@@ -156,16 +156,28 @@ class FunctionExecutor:
                     prepared = job.prepared = job.prepared or await _prepare(call, job.tools, job.inputs)
                     await self._set_up(child, call, job.needs, job.initializer, group.timeout_s)
                     _check_differences(call, self._compare(child, call.stamps or {}), "")
-                    while True:
-                        await _run_stretch(child, group, prepared, job)
-                        _check_differences(call, self._compare(child, call.stamps or {}), "")
-                        if group.is_finished or not child.is_running or child.is_crowded:
-                            break
+                    failure = await self._run_stretches(child, group, prepared, job)
                     took_s += trio.current_time() - started_at
+                if failure is not None:
+                    raise failure
                 group.note_lost_child()
         records = await job.tools.store(group.encode())
         attachments = tuple(group.attachments)
         return UrlOutcome(url="", records=records, record_count=1, took_s=round(took_s, 6), attachments=attachments)
+
+    async def _run_stretches(
+        self, child: ChildProcess, group: GroupRun, prepared: _Prepared, job: _GroupJob
+    ) -> TaskFailed | None:
+        """Run calls for as long as a child can. A failure of the task is returned, because raising stops the child."""
+        while True:
+            try:
+                await _run_stretch(child, group, prepared, job)
+            except TaskFailed as exc:
+                child.take_output()  # it does not belong to the next task
+                return exc
+            _check_differences(job.call, self._compare(child, job.call.stamps or {}), "")
+            if group.is_finished or not child.is_running or child.is_crowded:
+                return None
 
     async def _set_up(
         self, child: ChildProcess, call: Call, needs: Needs, initializer: _Prepared | None, timeout_s: float
