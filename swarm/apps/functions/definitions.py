@@ -67,7 +67,7 @@ class Definition:
         """Where another process finds the function. Its module is ``__main__`` only if that has no file."""
         name = self.function.__qualname__
         owner = getattr(self.function, "__objclass__", self.function)  # a method of a built-in class has no module
-        module: str = pickle.whichmodule(owner, name)  # type: ignore[attr-defined]
+        module = getattr(owner, "__module__", None) or _search_module(owner, name)
         if module not in MAIN_NAMES:
             return Location(module, name)
         return locate_in_main(get_globals(self.function), name)
@@ -263,3 +263,10 @@ def _check_function(function: object) -> None:
         )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise ConfigurationError(f"{function.__name__}() is a generator", hint="return a list instead of yielding")
+
+
+def _search_module(function: object, name: str) -> str:
+    try:
+        return str(pickle.whichmodule(function, name))  # type: ignore[attr-defined]
+    except pickle.PicklingError:  # before Python 3.14, the search returned this name
+        return "__main__"
