@@ -336,7 +336,8 @@ def _run(task: Task, pickle_values: Callable[[list[Any]], bytes]) -> tuple[Reply
     """Return a task's reply, and the pickle of its values if the journal needed that. An exception ends its chunk."""
     witness = _open_witness(task.witness)
     if task.layers:
-        _call(witness, UNRECORDED, functools.partial(_load_layers, task))  # a layer may run the initializer
+        layers = _receive_layers(task)  # the witness would take these bytes for an unknown input
+        _call(witness, UNRECORDED, functools.partial(_load_layers, layers))  # a layer may run the initializer
     calls = _load(pickle.loads, task.calls) if isinstance(task.calls, bytes) else task.calls
     if task.key is None and isinstance(calls, SharedCalls):
         calls = calls.load(CallReader(calls.parts))
@@ -450,14 +451,20 @@ def _end_task(
     return data
 
 
-def _load_layers(task: Task) -> None:
+def _receive_layers(task: Task) -> list[bytes]:
+    """Return those of a task's layers that this process has not loaded."""
     if _process.layers.number != task.state:
         _process.layers = LayerReader(task.state)
     reader = _process.layers
-    if reader.count < task.layers:
-        _process.link.send_bytes(LAYERS_REQUEST.to_bytes(NUMBER_BYTES) + reader.count.to_bytes(NUMBER_BYTES))
-        for layer in _process.link.recv():
-            reader.load_layer(layer)
+    if reader.count >= task.layers:
+        return []
+    _process.link.send_bytes(LAYERS_REQUEST.to_bytes(NUMBER_BYTES) + reader.count.to_bytes(NUMBER_BYTES))
+    return list(_process.link.recv())
+
+
+def _load_layers(layers: list[bytes]) -> None:
+    while layers:
+        _process.layers.load_layer(layers.pop(0))  # the task must not keep it in memory
 
 
 def _pickle_values(values: object, *, setup: Setup) -> bytes:

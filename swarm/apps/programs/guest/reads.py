@@ -62,7 +62,8 @@ class Reads:
         try:
             return function(*args)
         finally:
-            self._limit_bytes = count_read_without_keepers() + left_bytes
+            # The count lacks the bytes of its own reading.
+            self._limit_bytes = count_read_without_keepers() + COUNTERS_BYTES + left_bytes
 
     def _note_network(self, *_args: object, **_options: object) -> None:
         self._uses_network = True  # the count includes what TLS receives

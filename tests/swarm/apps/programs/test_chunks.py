@@ -24,6 +24,8 @@ PROGRAM = """
 import collections, concurrent.futures, functools, json, multiprocessing
 import joblib, numpy as np
 
+multiprocessing.set_start_method("fork")
+
 class Counted:
     count = 0
     def __getstate__(self):
@@ -89,7 +91,7 @@ class Loaded:
     def __setstate__(self, _state):
         Loaded.count += 1
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("spawn").Pool(2) as pool:  # without a guard, its processes get the class in a layer
     pool.map(functools.partial(Loaded, {}), range(24))
 print(Loaded.count)
 """
