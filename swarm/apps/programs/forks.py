@@ -8,13 +8,15 @@ import gc
 import operator
 import os
 import pickle
+import re
 import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable
+import warnings
+from collections.abc import Callable, Iterator
 from types import SimpleNamespace
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn, cast
 
 from swarm.system.platform.files import COUNTERS_BYTES, count_read_bytes, count_written_bytes, read_fields
 from swarm.system.platform.resources import make_expendable
@@ -26,6 +28,7 @@ _HEARTBEAT_S: Final = 0.01
 _SILENCE_S: Final = 3.0
 #: The program may have restored the default action of SIGPIPE.
 _NO_SIGNAL: Final = getattr(socket, "MSG_NOSIGNAL", 0)
+_FORK_FILTER: Final = ("ignore", re.compile("This process .* is multi-threaded"), DeprecationWarning, None, 0)
 
 #: The keepers that have not been reaped yet.
 _keeper_pids: Final[set[int]] = set()
@@ -143,10 +146,32 @@ def count_read_without_keepers() -> float:
         return float(count_read_bytes() - _reaped.read_bytes)
 
 
+@contextlib.contextmanager
+def ignore_fork_warning() -> Iterator[None]:
+    """Allow a fork beside the drop-ins' threads. From Python 3.15, ``-W error`` makes its warning an exception.
+
+    ``catch_warnings`` would undo the changes of other threads, and would never end in a process of a pool.
+    """
+    cast(list[object], warnings.filters).insert(0, _FORK_FILTER)
+    try:
+        yield
+    finally:
+        _remove_fork_filter()
+
+
+def _remove_fork_filter() -> None:
+    with contextlib.suppress(ValueError):
+        cast(list[object], warnings.filters).remove(_FORK_FILTER)
+
+
+os.register_at_fork(after_in_child=_remove_fork_filter)
+
+
 def _fork() -> int:
     """Fork, and discount what Python 3.12 and later read to count this process's threads."""
     before_bytes = count_read_without_keepers()
-    pid = os.fork()
+    with ignore_fork_warning():
+        pid = os.fork()
     if pid and (read_bytes := count_read_without_keepers() - before_bytes) > 0:  # it is NaN if the system does not tell
         _reaped.read_bytes += read_bytes + COUNTERS_BYTES
     return pid

@@ -22,6 +22,7 @@ from concurrent.futures.process import BrokenProcessPool
 from multiprocessing.connection import Connection
 from typing import Any, Final, NamedTuple
 
+from swarm.apps.programs.forks import ignore_fork_warning
 from swarm.apps.programs.guest.own import LAYERS_REQUEST, NUMBER_BYTES, Activity, Reply, Setup, Task
 from swarm.apps.programs.guest.replies import load_reply
 from swarm.apps.programs.guest.task_pipe import END, Message, encode_task, write_message
@@ -196,7 +197,7 @@ class ProcessLane(Lane):
         if not self._setup.imports_main:
             _patch_preparation()
             _without_main.add(process.name)
-        with other_end:
+        with other_end, ignore_fork_warning():
             process.start()
         child = _Child(process, link, cell, failures)
         self._children.append(child)
