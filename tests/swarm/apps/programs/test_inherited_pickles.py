@@ -153,7 +153,7 @@ def test_a_constant_of_a_library_keeps_its_identity(constant):
     assert copy({"constants": [constant]})["constants"][0] is constant
 
 
-@pytest.mark.parametrize("constant", [token.Error, dataclasses.MISSING])
+@pytest.mark.parametrize("constant", [token.Error, dataclasses._HAS_DEFAULT_FACTORY])
 @pytest.mark.parametrize("label", ["changed", ["changed"]])
 def test_a_constant_that_the_program_has_changed_keeps_the_change(constant, label, monkeypatch):
     with monkeypatch.context() as patch:

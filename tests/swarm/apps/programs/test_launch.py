@@ -123,7 +123,6 @@ def test_every_late_module_is_listed():
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="conda-forge's builds of Python lack os.pidfd_open")
 def test_the_broker_sleeps_until_it_is_needed_and_ends_with_the_program(run):
     source = """
         import os, pathlib
@@ -158,7 +157,7 @@ def test_the_choice_of_local_calls_reaches_the_pools(run, options, variable, exp
 
 @pytest.mark.slow
 def test_a_program_runs_plainly_if_the_cache_cannot_be_written(run, tmp_path):
-    source = "import multiprocessing, sys; sys.exit(sum(multiprocessing.Pool(1).map(abs, [-3, 4])))"
+    source = "import multiprocessing as mp, sys; sys.exit(sum(mp.get_context('fork').Pool(1).map(abs, [-3, 4])))"
     home = f"{tmp_path}/main.py"  # permissions would not stop root
     assert run(source, exit_code=7, XDG_CACHE_HOME=home).count("The program runs as under python, because") == 1
     for options in (["--no-local"], ["--label", "gpu"]):

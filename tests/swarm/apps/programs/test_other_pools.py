@@ -123,9 +123,10 @@ def test_a_pool_with_other_rules_stays_and_says_why(run):
 def test_threads_and_processes_are_named_once_when_they_start(run, start, kind):
     source = f"""
         import concurrent.futures, multiprocessing, sys
-        for _ in range(3):
-            {start}
-        print("started", file=sys.stderr)
+        if __name__ == "__main__":
+            for _ in range(3):
+                {start}
+            print("started", file=sys.stderr)
     """
     _, messages = run(source)
     assert messages.startswith(f"The program's {kind} run on this machine.")
@@ -140,7 +141,9 @@ def test_threads_and_processes_are_named_once_when_they_start(run, start, kind):
     ],
 )
 def test_helpers_of_a_program_or_of_a_library_are_not_named(run, source):
-    _, messages = run(f"import multiprocessing, threading, tqdm\n{source}", "--with-local")
+    _, messages = run(
+        f"import multiprocessing, threading, tqdm\nmultiprocessing.set_start_method('fork')\n{source}", "--with-local"
+    )
     assert "The program's" not in messages
 
 

@@ -22,6 +22,8 @@ POOLS = """
 import concurrent.futures, multiprocessing, sys
 import joblib, multiprocess, pandas
 {damage}
+multiprocessing.set_start_method("fork")
+multiprocess.set_start_method("fork")
 with multiprocessing.Pool(2) as pool, multiprocess.Pool(2) as other:
     print(type(pool), pool.map(abs, [-1]), type(other), other.map(abs, [-2]))
 with concurrent.futures.ProcessPoolExecutor(2) as executor:
@@ -87,7 +89,8 @@ def test_a_library_without_an_interface_gets_the_standard_pools(caller):
 @pytest.mark.slow
 def test_imported_drop_ins_use_the_standard_pools_too(caller):
     source = """
-        import joblib, swarm, swarm.joblib, swarm.multiprocessing
+        import joblib, multiprocessing, swarm, swarm.joblib, swarm.multiprocessing
+        multiprocessing.set_start_method("fork")
         del joblib._store_backends
         with swarm.multiprocessing.Pool(2, with_local=True) as pool, swarm.ProcessPoolExecutor(2) as executor:
             print(type(pool).__module__, pool.map(abs, [-1]), list(executor.map(abs, [-2])))
@@ -115,7 +118,7 @@ def test_a_python_without_an_interface_runs_the_program_plainly(caller, tmp_path
     python = shutil.copy(Path(sys.executable).resolve(), prefix / "bin/python")
     caller.activate(prefix)
 
-    done = caller.run_source("import multiprocessing; print(type(multiprocessing.Pool(1)).__module__)")
+    done = caller.run_source("import multiprocessing as mp; print(type(mp.get_context('fork').Pool(1)).__module__)")
     assert (done.returncode, done.stdout) == (0, "multiprocessing.pool\n")
     assert " ".join(done.stderr.split()) == f"The program runs as under python, because {python} lacks random._inst."
     assert caller.run_swarm("--no-local", "main.py").returncode == 2

@@ -12,6 +12,7 @@ import uv
 
 from harness.package_index import Index, write_files
 from swarm.apps.functions.distributions import list_installed
+from swarm.content.environment import OWN_PYTHON
 from swarm.errors import ConfigurationError
 from tests.swarm.apps.functions.code.projects import collect, install, list_paths, list_pins
 
@@ -168,7 +169,7 @@ def test_only_the_index_settings_of_uv_apply(project, index, monkeypatch):
 def test_a_lock_file_gains_the_extras_and_groups_that_the_code_imports(project, index):
     index.add_source("old", "1.0")
     index.add("unused", "1.0")
-    settings = '[project]\nname = "lab"\nversion = "1"\nrequires-python = ">=3.11,<3.14"\n'
+    settings = f'[project]\nname = "lab"\nversion = "1"\nrequires-python = "=={OWN_PYTHON}.*"\n'
     settings += 'dependencies = ["old", "unused"]\noptional-dependencies = { speed = ["tinymath<2"] }\n'
     write_files(project, {"pyproject.toml": settings + '[dependency-groups]\ndev = ["tinyfast"]'})
     subprocess.run([uv.find_uv_bin(), "lock", "--quiet", f"--python={sys.executable}"], check=True)
@@ -176,7 +177,7 @@ def test_a_lock_file_gains_the_extras_and_groups_that_the_code_imports(project, 
     install(project, "tinyfast", "1.0")
     bundle = collect(project, {"job.py": "import tinymath, tinyfast", "uv.toml": 'required-version = "<0.1"'})
     assert list_pins(bundle) == {"tinyfast": "1.0", "tinymath": "1.0", "unused": "1.0"}
-    assert (bundle.dependencies.pythons, bundle.dependencies.warnings) == (("3.11", "3.12", "3.13"), ())
+    assert (bundle.dependencies.pythons, bundle.dependencies.warnings) == ((OWN_PYTHON,), ())
 
 
 def test_the_conditions_of_a_lock_file_are_checked(project):

@@ -10,7 +10,7 @@ from swarm.apps.functions.pool.gaps import build_difference_error
 from swarm.apps.functions.pool.notices import Notices
 from swarm.client import Result
 from swarm.content.call_reports import decode_report
-from swarm.content.environment import MAX_OBSERVATIONS, OWN_PYTHON, EnvironmentReport, Kind
+from swarm.content.environment import MAX_OBSERVATIONS, OWN_PYTHON, PYTHONS, EnvironmentReport, Kind
 from swarm.content.manifest import ContentRef
 from swarm.ipfs.cid import raw_cid
 from swarm.model import Reason, Status
@@ -110,11 +110,12 @@ def test_files_and_variables_are_compared_again_for_each_call(project, monkeypat
 
 
 def test_another_version_of_python_is_named_once(project, caplog):
-    job = Job(project, {"pyproject.toml": '[project]\nrequires-python = "<3.14"'})
+    other = max(set(PYTHONS) - {OWN_PYTHON})
+    job = Job(project, {"pyproject.toml": f'[project]\nrequires-python = "!={other}.*"'})
     for _ in range(2):
-        job.fail([], python="3.14")
-    assert caplog.text.count(f"a worker uses Python 3.14, but this program has {OWN_PYTHON}") == 1
-    assert "requires-python excludes 3.14" in caplog.text
+        job.fail([], python=other)
+    assert caplog.text.count(f"a worker uses Python {other}, but this program has {OWN_PYTHON}") == 1
+    assert f"requires-python excludes {other}" in caplog.text
 
 
 @pytest.mark.slow

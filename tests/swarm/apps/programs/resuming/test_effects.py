@@ -74,7 +74,7 @@ for way in sys.argv[1:]:
         SharedMemory(MEMORY, create=True, size=4).close()
     elif way == "anonymous":
         sys.view = numpy.frombuffer(mmap.mmap(-1, 4), "u1")
-    with multiprocessing.Pool(None, start, [way]) as pool:
+    with multiprocessing.get_context("fork").Pool(None, start, [way]) as pool:
         for number in range(int(os.environ["CALLS"])):
             if pool.apply(call, [way, number]) != os.getpid():
                 reused.append(way)

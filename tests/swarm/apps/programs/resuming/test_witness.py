@@ -247,7 +247,7 @@ def finish():
         ["vars(resource).pop('prlimit', None); os.system(f'{JOB} &')", "finish()"],
         ["subprocess.run(f'setsid env -i {JOB} &', shell=True)", "finish()"],
         ["ctypes.CDLL(None).system(f'{JOB} &'.encode()); time.sleep(0.6)", "finish()"],
-        ["multiprocessing.Process(target=time.sleep, args=(60,), daemon=True).start()"],
+        ["multiprocessing.get_context('fork').Process(target=time.sleep, args=(60,), daemon=True).start()"],
     ],
 )
 def test_calls_beside_a_background_job_are_not_reused(record, calls):
