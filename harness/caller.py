@@ -253,5 +253,10 @@ def read_files(directory: Path, *parts: str) -> dict[str, bytes | bool]:
     return {str(path.relative_to(directory)): path.is_dir() or path.read_bytes() for path in paths}
 
 
+def read_first_version(program: Path) -> tuple[int, ...]:
+    """Return the version of Python that a program names in a comment such as ``# since: 3.15``."""
+    return tuple(int(part) for version in _read_options(program, "since") for part in version.split("."))
+
+
 def _read_options(program: Path, command: str) -> list[str]:
     return shlex.split(" ".join(re.findall(rf"^# {command}: (.*)", program.read_text(), re.MULTILINE)))

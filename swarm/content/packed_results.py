@@ -51,6 +51,8 @@ class _Converter:
         if name in ("dict", "OrderedDict", "Counter", "defaultdict"):
             return _convert_pairs(items)
         items = parts[1:] + items
+        if name == "frozendict":
+            return _convert_pairs(items)
         if name in ("list", "tuple", "set", "frozenset"):
             return items
         return _convert_pairs(filling[count:] + (["$items", items] if items else []))

@@ -41,10 +41,15 @@ def list_slots(kind: type) -> dict[str, MemberDescriptorType]:
 
 def find_class(module: object, qualified_name: str) -> type | None:
     """Look up a class that a worker names."""
+    found = find_member(module, qualified_name)
+    return found if isinstance(found, type) else None
+
+
+def find_member(module: object, qualified_name: str) -> object:
     found = module
     for name in qualified_name.split("."):
         found = getattr(found, "__dict__", {}).get(name)  # getattr could run a lazy import
-    return found if isinstance(found, type) else None
+    return found
 
 
 def list_imported_classes(raised: Raised) -> Iterator[type[BaseException]]:
@@ -148,7 +153,10 @@ def _list_attributes(error: BaseException) -> dict[str, object]:
     attributes = dict(vars(error))
     for name, slot in list_slots(type(error)).items():
         with contextlib.suppress(AttributeError):  # the slot is empty
-            attributes[name] = slot.__get__(error)
+            value = slot.__get__(error)
+            # An empty built-in slot reads as None, but from Python 3.15, repr() shows one that is set to that.
+            if value is not None or slot.__objclass__ not in _BUILT_IN_SLOTS:
+                attributes[name] = value
     return attributes
 
 

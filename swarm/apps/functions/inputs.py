@@ -30,6 +30,8 @@ from types import (
 )
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
+from swarm.content.recent_types import FROZEN_DICTS
+
 _WORD: Final = re.compile(r"[^\W\d_]+|\d+")
 #: It replaces the words of a path that come from the arguments.
 _GAP: Final = "\0"
@@ -141,6 +143,8 @@ def _list_items(value: Any) -> Iterable[Any]:
             return base.__iter__(value)
     if issubclass(kind, dict):
         return itertools.chain.from_iterable(dict.items(value))
+    if kind in FROZEN_DICTS:
+        return itertools.chain.from_iterable(value.items())
     is_compiled = kind.__new__ is not object.__new__ or any(base.__flags__ & _IMMUTABLE for base in kind.__mro__[:-1])
     if kind is SimpleNamespace or not is_compiled:  # it has nothing but attributes
         return ()

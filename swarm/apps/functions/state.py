@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from swarm.apps.functions.source import walk_code
 from swarm.content.locations import name_module
+from swarm.content.recent_types import FROZEN_DICTS, LAZY_IMPORTS
 
 SEPARATOR: Final = ":"
 #: Only the start of a large value is compared.
@@ -47,7 +48,7 @@ def list_globals(function: Callable[..., Any], modules: Container[str]) -> dict[
                 if (key := f"{module}{SEPARATOR}{name}") not in found and not name.startswith("__"):
                     found[key] = namespace[name]
                     pending.append(found[key])
-    return {key: value for key, value in found.items() if not (callable(value) or type(value) is ModuleType)}
+    return {key: one for key, one in found.items() if not (callable(one) or type(one) in (ModuleType, *LAZY_IMPORTS))}
 
 
 def stamp_value(value: object) -> str:
@@ -62,7 +63,9 @@ def stamp_globals(directory: Path) -> dict[str, str]:
     for namespace in [vars(module) for module in list(sys.modules.values()) if type(module) is ModuleType]:
         if str(namespace.get("__file__")).startswith(f"{directory}{os.sep}"):
             prefix = name_module(namespace) + SEPARATOR
-            stamps |= {prefix + name: stamp_value(value) for name, value in list(namespace.items()) if name[:2] != "__"}
+            for name, value in list(namespace.items()):
+                if name[:2] != "__" and type(value) not in LAZY_IMPORTS:  # the program may have resolved it
+                    stamps[prefix + name] = stamp_value(value)
     return stamps
 
 
@@ -79,9 +82,9 @@ def _describe(value: Any, depth: int) -> Iterator[object]:
         yield hex(value) if kind is int else value
     elif kind in (set, frozenset):  # their order differs between processes
         yield len(value)
-    elif kind in (list, tuple, dict) and depth:
+    elif kind in (list, tuple, dict, *FROZEN_DICTS) and depth:
         yield len(value)
-        for item in list(itertools.islice(value.items() if kind is dict else value, _MAX_PARTS)):
+        for item in list(itertools.islice(value if kind in (list, tuple) else value.items(), _MAX_PARTS)):
             yield from _describe(item, depth - 1)
     elif (kind in (Namespace, SimpleNamespace) or dataclasses.is_dataclass(kind)) and depth:
         yield from _describe(getattr(value, "__dict__", None), depth - 1)

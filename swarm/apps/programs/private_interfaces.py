@@ -56,10 +56,13 @@ if sys.version_info >= (3, 12):
     PYTHON["tempfile:TemporaryDirectory"] = "_delete"
 if sys.version_info >= (3, 14):
     PYTHON["concurrent.futures:ProcessPoolExecutor"] += " _force_shutdown"
+    PYTHON["annotationlib:ForwardRef"] = "__cell__ __extra_names__ __forward_is_class__ __globals__ __owner__"
 
 #: This project's own packages are checked at the same time.
 DEPENDENCIES: Final = {
-    "cloudpickle.cloudpickle": "_DYNAMIC_CLASS_TRACKER_BY_CLASS _get_or_create_tracker_id",
+    "cloudpickle.cloudpickle": (
+        "Pickler._dynamic_function_reduce _DYNAMIC_CLASS_TRACKER_BY_CLASS _get_or_create_tracker_id"
+    ),
     "msgspec": "_core _utils",
 }
 

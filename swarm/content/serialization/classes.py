@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import contextlib
 import dataclasses
 import enum
 import functools
@@ -15,6 +16,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from swarm.content.locations import MAIN_NAMES
+from swarm.content.recent_types import LAZY_IMPORTS, SENTINELS
 
 #: The attributes through which forward references, type aliases, new types and type variables refer to other types.
 _REFERENCES: Final = ("__forward_arg__", "__value__", "__supertype__", "__bound__", "__constraints__")
@@ -25,7 +27,7 @@ _Namespace = Mapping[str, Any]
 
 
 def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> Mapping[str, type]:
-    """Return the dataclasses, enums and named tuples that are reachable from a function's annotations, by key.
+    """Return the dataclasses, enums, named tuples and sentinels that a function's annotations lead to, by key.
 
     Args:
         function: Any callable.
@@ -43,7 +45,7 @@ def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> 
     classes: dict[str, type] = {}
     if with_module:
         values = list(namespace.values())
-        roots += filter(is_rebuildable, values)
+        roots += [value for value in values if is_rebuildable(value) or type(value) in SENTINELS]
         classes = {_name_class(kind, namespace): kind for kind in values if _is_own_plain_class(kind, namespace)}
     pending = [(root, namespace) for root in reversed(roots)]
     seen: dict[tuple[object, int], object] = {}  # its values keep the IDs from being reused
@@ -53,7 +55,7 @@ def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> 
         if identity in seen:
             continue
         seen[identity] = annotation
-        if is_rebuildable(annotation):
+        if is_rebuildable(annotation) or type(annotation) in SENTINELS:
             classes.setdefault(_name_class(annotation, namespace), annotation)
         pending += _list_references(annotation, scope, namespace)
     return classes
@@ -84,7 +86,7 @@ def _name_class(kind: type, home: _Namespace) -> str:
         if module in MAIN_NAMES:
             file = PurePath(namespace.get("__file__") or "__main__")
             module = file.parent.stem if file.stem == "__main__" else file.stem
-    return f"{module}.{kind.__qualname__}"
+    return f"{module}.{kind.__name__ if type(kind) in SENTINELS else kind.__qualname__}"
 
 
 def _find_globals(owner: object, home: _Namespace | None = None) -> _Namespace:
@@ -151,7 +153,9 @@ def _resolve_names(text: str, scope: _Namespace) -> Iterator[object]:
 
 def _resolve_name(node: ast.AST, scope: _Namespace) -> object:
     if isinstance(node, ast.Name):
-        return scope.get(node.id)
+        value: Any = scope.get(node.id)
+        with contextlib.suppress(ImportError):  # only type checkers may need it
+            return value.resolve() if type(value) in LAZY_IMPORTS else value
     if isinstance(node, ast.Attribute):
         owner = _resolve_name(node.value, scope)
         if isinstance(owner, ModuleType | type):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 import functools
+import itertools
 import zoneinfo
 from argparse import Namespace
 from collections import Counter, OrderedDict, defaultdict, deque
@@ -16,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 from swarm.content.call_values import Rejection, name_type
+from swarm.content.recent_types import FROZEN_DICTS, INTERPOLATIONS, TEMPLATES
 
 #: Division takes quadratic time. At this size, it takes about a second.
 MAX_OPERAND_BITS: Final = 2**20
@@ -108,6 +110,18 @@ def _build_namespace(kind: type, attributes: dict[str, Any]) -> object:
     return namespace
 
 
+def build_template(parts: Sequence[object]) -> object:
+    """Build a template string. Its class would join adjacent strings, which takes quadratic time."""
+    if any(isinstance(one, str) and isinstance(other, str) for one, other in itertools.pairwise(parts)):
+        raise ValueError("a template has adjacent strings")
+    (kind,) = TEMPLATES
+    return kind(*parts)
+
+
+def split_interpolation(field: Any) -> tuple[object, ...]:
+    return field.value, field.expression, field.conversion, field.format_spec
+
+
 def _convert_as_text(tag: str, kind: type, parse: Callable[[str], object] | None = None) -> Conversion:
     return Conversion(tag, kind, (str,), lambda value: [str(value)], parse or kind)
 
@@ -178,4 +192,10 @@ CONVERSIONS: Final = (
     Conversion("defaultdict", defaultdict, (dict, (str, NoneType)), _split_defaultdict, _build_defaultdict),
     _convert_namespace("namespace", SimpleNamespace),
     _convert_namespace("argparse_namespace", Namespace),
+    *(Conversion("frozendict", kind, (dict,), lambda value: [dict(value)], kind) for kind in FROZEN_DICTS),
+    *(Conversion("template", kind, (list,), lambda value: [list(value)], build_template) for kind in TEMPLATES),
+    *(
+        Conversion("interpolation", kind, (object, str, (str, NoneType), str), split_interpolation, kind)
+        for kind in INTERPOLATIONS
+    ),
 )

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from swarm.content.call_values import InputFile, Rejection
+from swarm.content.recent_types import SENTINELS
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.files import ReceivedFile
 from swarm.content.serialization.layout import read_record, split_pairs, split_record
@@ -119,6 +120,8 @@ class Decoder:
                 hint="annotate the function's parameter or return value with it",
             )
         kind = self._classes[key]
+        if type(kind) in SENTINELS:
+            return kind
         if fields != instances.describe_class(kind):
             raise MalformedInput(f"the class {key} has other fields on the sending side", hint="use the same code")
         return instances.build_instance(kind, state)

@@ -24,6 +24,7 @@ from swarm.content.call_values import (
 )
 from swarm.content.calls import MAX_INLINE_BYTES
 from swarm.content.ordered_sets import OrderedCopy
+from swarm.content.recent_types import SENTINELS
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.classes import is_rebuildable
@@ -78,6 +79,8 @@ class Encoder:
             self._write(copy.copy(value), depth, keeps_tuples)
         elif kind in self._keys:
             self._write_instance(value, depth)
+        elif kind in SENTINELS and value in self._keys:
+            self._writer.add("instance", [self._keys[value], "", value.__name__])
         elif kind is InputFile:
             self._write_input(value)
         elif isinstance(value, File):
@@ -246,10 +249,12 @@ def _sort_if_possible(items: set[Any] | frozenset[Any]) -> list[Any]:
     return list(items)
 
 
-def _suggest_conversion(value: object) -> str:
+def _suggest_conversion(value: Any) -> str:
     kind = type(value)
     if is_rebuildable(kind):
         return f"annotate the function's parameter or return value with {kind.__qualname__}"
+    if kind in SENTINELS:
+        return f"annotate the function's parameter or return value with {value.__name__}"
     if callable(value):
         return "functions and classes cannot be sent; pass a name, and look it up in the function"
     if hint := suggest_lossless_conversion(value):

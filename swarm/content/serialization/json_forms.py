@@ -20,7 +20,7 @@ _SEQUENCE_TAGS: Final = frozenset({"list", "tuple", "set", "frozenset"})
 _WRAPPER_TAGS: Final = frozenset(
     {"date", "time", "datetime", "decimal", "uuid", "path", "posix_path", "windows_path", "zone"}
     | {"deque", "counter", "defaultdict", "namespace", "argparse_namespace", "numpy.str", "numpy.bytes"}
-    | {"pandas.index", "pandas.range_index", "pandas.strings"}
+    | {"pandas.index", "pandas.range_index", "pandas.strings", "frozendict", "template"}
 )
 #: These are shown as objects with a key for each part.
 _PART_NAMES: Final = {
@@ -29,6 +29,7 @@ _PART_NAMES: Final = {
     "fraction": ("numerator", "denominator"),
     "range": ("start", "stop", "step"),
     "slice": ("start", "stop", "step"),
+    "interpolation": ("value", "expression", "conversion", "format_spec"),
     "numpy.seed": ("entropy", "spawn_key", "pool_size", "n_children_spawned"),
     "pandas.frame": ("columns", "index", "data", "attrs"),
     "pandas.series": ("data", "index", "name", "attrs"),

@@ -13,6 +13,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
+from swarm.content.recent_types import SENTINELS, TEMPLATES
+
 #: Of a text or a file, only this much is compared.
 MAX_TEXT_BYTES: Final = 100_000
 _MAX_PARTS: Final = 5000
@@ -20,6 +22,7 @@ _MAX_ELEMENTS: Final = 100_000
 _MAX_DEPTH: Final = 8
 #: The members of a larger dictionary or tuple are probably all of one kind.
 _MAX_FIELDS: Final = 8
+_SHOWN_AS_TEXT: Final = (enum.Enum, PurePath, complex, datetime.date, datetime.time, datetime.timedelta, *SENTINELS)
 
 
 class Container(NamedTuple):
@@ -76,7 +79,7 @@ class _Builder:
         library = type(value).__module__.partition(".")[0]
         if library == "numpy" and hasattr(value, "dtype"):
             return self._build_array(value, depth)
-        if isinstance(value, enum.Enum | PurePath | complex | datetime.date | datetime.time | datetime.timedelta):
+        if isinstance(value, _SHOWN_AS_TEXT):
             return str(value)
         if value is None or isinstance(value, int):
             return value
@@ -125,6 +128,8 @@ class _Builder:
             return self._collect(((f".{name}", one) for name, one in zip(value._fields, value, strict=True)), depth)
         if isinstance(value, Mapping):
             return self._collect(((f"[{_show_key(key)}]", one) for key, one in value.items()), depth)
+        if isinstance(value, TEMPLATES):
+            return self._collect(((".strings", value.strings), (".values", value.values)), depth)
         if isinstance(value, set | frozenset):
             value = sorted(map(_show_key, value)) if len(value) <= _MAX_PARTS else [len(value)]
         if isinstance(value, list | tuple | collections.deque | array.array):

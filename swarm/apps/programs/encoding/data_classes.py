@@ -42,7 +42,7 @@ _SPECIAL_METHODS: Final = (_COMMON_NAMES | {"__replace__", "__setstate__"}) - {"
 _CONSTRUCTORS: Final = ("__new__", "__init__", "__post_init__", "__attrs_post_init__")
 #: Members that describe a class.
 _DESCRIPTIONS: Final = re.compile(
-    r"__(dict|weakref|slots|slotnames|annotat\w+|dataclass_\w+|attrs_\w+|orig_bases|parameters|type_params"
+    r"__(dict|doc|weakref|slots|slotnames|annotat\w+|dataclass_\w+|attrs_\w+|orig_bases|parameters|type_params"
     r"|abstractmethods|static_attributes|classdictcell)__|_abc_impl|_field_defaults|_is_protocol"
 )
 #: The modules that generate the methods of records, and the file names of the code that they compile.

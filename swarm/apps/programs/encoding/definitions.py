@@ -6,7 +6,6 @@ only what calls use. The additions here name only the standard library, so a wor
 
 from __future__ import annotations
 
-import contextlib
 import enum
 import functools
 import operator
@@ -16,7 +15,11 @@ from collections.abc import Callable, Iterator
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
+from swarm.content.recent_types import SENTINELS
+
 MAIN: Final = "__main__"
+#: ``annotationlib.Format.VALUE``, which Python has from 3.14.
+VALUE_FORMAT: Final = 1
 #: The classes of ``typing`` whose instances are pickled by name.
 _NAMED_TYPES: Final = frozenset({"NewType", "ParamSpec", "TypeAliasType", "TypeVarTuple"})
 _DISPATCHER: Any = functools.singledispatch(len)
@@ -33,7 +36,9 @@ class Reduced(NamedTuple):
 
 
 def is_named_type(value: object) -> bool:
-    """Return whether a value is a ``NewType``, a ``type`` alias or the like."""
+    """Return whether a value is a ``NewType``, a ``type`` alias, a sentinel or the like."""
+    if type(value) in SENTINELS:
+        return True
     return type(value).__name__ in _NAMED_TYPES and type(value).__module__ in ("typing", "typing_extensions")
 
 
@@ -46,6 +51,8 @@ def reduce_named_type(value: Any) -> tuple[object, ...]:
     """Reduce a named type. Its class takes the module's name from the globals of its caller."""
     kind = type(value)
     scope = {"__name__": MAIN, "kind": kind, "name": value.__name__}
+    if kind in SENTINELS:
+        return eval, ("kind(name, repr=text)", scope | {"text": repr(value)})
     if kind.__name__ == "NewType":
         return eval, ("kind(name, base)", scope | {"base": value.__supertype__})
     if kind.__name__ != "TypeAliasType":
@@ -55,10 +62,15 @@ def reduce_named_type(value: Any) -> tuple[object, ...]:
         return eval, ("kind(name, value, type_params=parameters)", scope)
     holder: list[object] = []  # the value is added afterwards, because it may contain the alias
     steps = []
-    with contextlib.suppress(NameError):  # it names something that only type checkers import
+    expression = "__holder__[0]"
+    try:
         steps.append(Reduced(list.append, (holder, value.__value__)))
-    source = f"exec('type {value.__name__} = __holder__[0]', globals()) or {value.__name__}"
-    return _add_steps((eval, (source, {"__name__": MAIN, "__holder__": holder})), steps)
+    except NameError:  # it names something that only type checkers import
+        if sys.version_info >= (3, 14):
+            steps.append(Reduced(list.append, (holder, value.evaluate_value)))
+            expression += f"({VALUE_FORMAT})"
+    source = f"exec('type {value.__name__} = {expression}', globals()) or {value.__name__}"
+    return add_steps((eval, (source, {"__name__": MAIN, "__holder__": holder})), steps)
 
 
 def reduce_dispatcher(function: Any) -> tuple[object, ...]:
@@ -68,7 +80,7 @@ def reduce_dispatcher(function: Any) -> tuple[object, ...]:
         if name not in vars(_DISPATCHER)
     ]
     steps += (build_registration(function, *entry) for entry in function.registry.items())
-    return _add_steps((functools.singledispatch, (function.__wrapped__,)), steps)
+    return add_steps((functools.singledispatch, (function.__wrapped__,)), steps)
 
 
 def build_registration(owner: object, *args: object) -> Reduced:
@@ -94,7 +106,7 @@ def complete_enum(kind: enum.EnumType, reduced: tuple[Any, ...]) -> tuple[Any, .
     steps = list(_list_member_steps(members))
     if not steps:
         return reduced
-    return _add_steps((build, args), [*steps, Reduced(set_state, (kind, reduced[2]))])
+    return add_steps((build, args), [*steps, Reduced(set_state, (kind, reduced[2]))])
 
 
 def has_exact_copy(kind: type) -> bool:
@@ -123,6 +135,6 @@ def _belongs_to_enum(name: str) -> bool:
     return name == "__objclass__" or (name.startswith("_") and name.endswith("_") and not name.startswith("__"))
 
 
-def _add_steps(creation: tuple[object, object], steps: list[Reduced]) -> tuple[object, ...]:
+def add_steps(creation: tuple[object, object], steps: list[Reduced]) -> tuple[object, ...]:
     """Return a reduction whose steps can refer to the new object. They run when its state is loaded."""
     return *creation, steps, None, None, operator.is_

@@ -35,14 +35,17 @@ from types import (
     ModuleType,
     SimpleNamespace,
 )
-from typing import Any, Final
+from typing import Any, Final, ForwardRef
 from uuid import UUID
 
 import swarm
+from swarm.apps.programs.encoding import annotations as deferred
 from swarm.apps.programs.encoding import definitions
 from swarm.apps.programs.encoding.definitions import MAIN as MAIN  # noqa: PLC0414
 from swarm.apps.programs.encoding.definitions import Reduced
+from swarm.apps.programs.encoding.lazy_imports import reduce_lazy_import
 from swarm.content.dropin_format import CLOUDPICKLE, FUNCTIONS, VOLATILE, pin
+from swarm.content.recent_types import LAZY_IMPORTS
 
 #: Returns what ``__reduce__`` would, or None to pickle a value as usual.
 Reducer = Callable[[Any], Any]
@@ -129,6 +132,8 @@ class Pickler(_Base):  # type: ignore[misc]
 
     reduce_argument: Reducer | None = None
     _adds_slots = True
+    #: Also send type parameters, and the text of annotations. That would change the stored keys of other pickles.
+    _is_exact = False
 
     def __init__(
         self, known: Mapping[str, object], inspect: Callable[[Any], None] | None = None, file: object = None
@@ -163,7 +168,7 @@ class Pickler(_Base):  # type: ignore[misc]
             return pkgutil.resolve_name, (f"{MAIN}:{name}",)
         if name := _name_singleton(value) or _name_import(value):
             return pkgutil.resolve_name, (name,)
-        if reduced := self._reduce_definition(value):
+        if reduced := self._reduce_definition(value) or self._reduce_deferred(value):
             return reduced
         if kind.__name__ == "CallbackContext" and kind.__module__.startswith("sklearn."):
             return _reduce_callback_context(value)
@@ -183,7 +188,7 @@ class Pickler(_Base):  # type: ignore[misc]
         """Reduce a function or a named type of the main module."""
         kind = type(value)
         if kind is FunctionType and value.__globals__ is vars(sys.modules[MAIN]):
-            return _reduce_function(value, self._cells)
+            return _reduce_function(value, self._describe_types(value), self._cells)
         if kind is _CACHED_FUNCTION and value.__module__ == MAIN:
             return _make_cached, (value.__wrapped__, value.cache_parameters())
         if definitions.is_dispatcher(value) and value.__module__ == MAIN:
@@ -191,6 +196,36 @@ class Pickler(_Base):  # type: ignore[misc]
         if definitions.is_named_type(value) and value.__module__ == MAIN:
             return definitions.reduce_named_type(value)
         return None
+
+    def _reduce_deferred(self, value: Any) -> tuple[object, ...] | None:
+        """Reduce an object that Python evaluates on first use."""
+        if type(value) in LAZY_IMPORTS:
+            return reduce_lazy_import(value)
+        if deferred.is_bound_reference(value):
+            return deferred.reduce_reference(value)
+        if deferred.is_type_parameter(value) and (self._is_exact or not deferred.has_simple_copy(value)):
+            return deferred.reduce_type_parameter(value)
+        return None
+
+    def _describe_types(self, function: FunctionType) -> dict[str, object]:
+        """Return the attributes with a function's annotations and type parameters."""
+        attributes = deferred.describe_annotations(function, keeps_text=self._is_exact)
+        if parameters := getattr(function, "__type_params__", ()):
+            if self._is_exact:
+                attributes["__type_params__"] = parameters
+            elif self._inspect is not None:  # this finds what an exact pickle will need
+                Pickler(self._known, self._inspect).dumps(parameters)
+        return attributes
+
+    def _dynamic_function_reduce(self, function: FunctionType) -> tuple[Any, ...]:
+        """Reduce a function that cloudpickle copies. It would evaluate the annotations, even if they fail."""
+        reduced: tuple[Any, ...] = super()._dynamic_function_reduce(deferred.detach(function))
+        _, slots = reduced[2]
+        attributes = self._describe_types(function)
+        if "__annotations__" not in attributes:
+            del slots["__annotations__"]
+        slots.update(attributes)
+        return reduced
 
     def _is_attribute(self, method: MethodType) -> bool:
         """Return whether the receiver can get a method from its object. A class that is being copied is still empty."""
@@ -216,6 +251,7 @@ class Pickler(_Base):  # type: ignore[misc]
         reduced = (self.reduce_argument and self.reduce_argument(value)) or super().reducer_override(value)
         match reduced:
             case (_, arguments, (dict(attributes), _), *_) if issubclass(type(value), type):
+                deferred.add_annotations(value, attributes, keeps_text=self._is_exact)
                 attributes["__qualname__"] = value.__qualname__
                 attributes.pop("__firstlineno__", None)
                 attributes.pop("__slotnames__", None)  # copyreg adds it when it first pickles an instance
@@ -343,12 +379,10 @@ def has_plain_namespace(kind: type) -> bool:
 
 def find_main_name(value: Any, namespace: Mapping[str, object]) -> str | None:
     """Return the qualified name of a function, class or named type, if that leads to it from the main module."""
-    if definitions.is_named_type(value):
-        own: str = value.__name__
-        return own if value.__module__ == MAIN and namespace.get(own) is value else None
-    if not is_definition(value) or getattr(value, "__module__", None) != MAIN:
+    is_named = definitions.is_named_type(value)
+    if not (is_named or is_definition(value)) or getattr(value, "__module__", None) != MAIN:
         return None
-    first, *others = value.__qualname__.split(".")
+    first, *others = (value.__name__ if is_named else value.__qualname__).split(".")
     found = namespace.get(first)
     for name in others:
         found = getattr(found, name, None)
@@ -360,7 +394,7 @@ def are_instances_alike(value: Any) -> bool:
     kind = type(value)
     if callable(value) or issubclass(kind, ModuleType) or definitions.is_named_type(value):
         return False
-    if str(kind.__module__).startswith("mpmath."):
+    if kind is ForwardRef or deferred.is_type_parameter(value) or str(kind.__module__).startswith("mpmath."):
         return False
     return all(type(one) is not kind for one in _list_singletons().values())
 
@@ -400,16 +434,21 @@ def _name_import(value: Any) -> str | None:
     return None
 
 
-def _reduce_function(function: FunctionType, holders: dict[int, list[CellType]]) -> tuple[object, ...]:
+def _reduce_function(
+    function: FunctionType, types: Mapping[str, object], holders: dict[int, list[CellType]]
+) -> tuple[object, ...]:
     """Reduce a function. Each cell is sent as an empty list from ``holders``, so that closures still share it."""
     attributes = {name: getattr(function, name) for name in _FUNCTION_ATTRIBUTES} | vars(function)
-    with contextlib.suppress(NameError):  # they are evaluated lazily
-        attributes["__annotations__"] = function.__annotations__
+    attributes.update(types)
     cells = {}
     for index, cell in enumerate(function.__closure__ or ()):
         with contextlib.suppress(ValueError):  # it is empty
             cells[index] = cell.cell_contents
     closure = [holders.setdefault(id(cell), []) for cell in function.__closure__ or ()]
+    if deferred.CLASS_SCOPE in function.__code__.co_freevars:  # a class's whole dictionary has no pickle
+        index = function.__code__.co_freevars.index(deferred.CLASS_SCOPE)
+        cells[index] = deferred.select_used(function, cells[index])
+        closure[index] = []
     return _make_function, (function.__code__, closure), (attributes, cells), None, None, _fill_function
 
 

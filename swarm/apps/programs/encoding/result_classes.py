@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from swarm.apps.programs.encoding.data_classes import is_data_class
 from swarm.content.call_values import Rejection, name_type
+from swarm.content.recent_types import FROZEN_DICTS
 from swarm.content.serialization.instances import find_class_attribute, read_attributes, set_attributes
 
 TRUST_HINT: Final = (
@@ -24,7 +25,7 @@ TRUST_HINT: Final = (
 )
 #: The built-in types that hold an instance's contents, most specific first.
 _BASES: Final = (
-    *(OrderedDict, defaultdict, dict, list, deque, set, frozenset, tuple),
+    *(OrderedDict, defaultdict, dict, list, deque, set, frozenset, tuple, *FROZEN_DICTS),
     *(str, bytes, int, float, SimpleNamespace, BaseException, object),
 )
 #: The classes that may be values themselves, as in ``dtype=float``.
@@ -99,7 +100,7 @@ def _check_plain_class(kind: type, ancestor: type, own_modules: Collection[str])
         if name in members and getattr(members[name], "__globals__", {}).get("__name__") not in _CLASS_GENERATORS:
             raise reject_class(kind, f"it has {name}")
     # It may return a singleton. In an immutable class, it only takes the place of __init__.
-    if "__new__" in members and not issubclass(kind, tuple | frozenset | str | bytes | int | float):
+    if "__new__" in members and not issubclass(kind, (tuple, frozenset, str, bytes, int, float, *FROZEN_DICTS)):
         raise reject_class(kind, "it has __new__")
     for base in ancestor.__bases__:
         if base.__module__ in own_modules or not (_is_listed(base) or _MIXINS.fullmatch(name_type(base))):

@@ -16,11 +16,12 @@ from collections.abc import Callable, Iterable, Sequence
 from types import NoneType
 from typing import Any, Final, NamedTuple
 
+from swarm.apps.functions.exceptions import find_member
 from swarm.apps.programs.encoding.result_classes import is_special
 from swarm.content.call_values import name_type
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import registry
-from swarm.content.serialization.conversions import check_zone_key
+from swarm.content.serialization.conversions import build_template, check_zone_key, split_interpolation
 
 _IMAGE_MODES: Final = re.compile(r"1|L|LA|P|PA|I|F|I;16[LB]?|RGB|RGBA|CMYK|YCbCr|LAB|HSV")
 _MAX_NAME_CHARS: Final = 100_000
@@ -81,6 +82,23 @@ def _build_record(kind: Any, items: Any, named: Any) -> object:
 def _build_from_text(kind: Any, text: Any) -> object:
     _require_types([text], str)
     return kind(text)
+
+
+def _split_sentinel(value: Any) -> Sequence[object]:
+    parts = [value.__module__, value.__name__]
+    _require(_find_sentinel(type(value), *parts) is value, "its module does not have it under that name")
+    return parts
+
+
+def _find_sentinel(_: type, module: Any, name: Any) -> object:
+    """Look up a name. The decoder rejects any object that is not a sentinel."""
+    _require_types([module, name], str)
+    return find_member(sys.modules.get(module), name)
+
+
+def _build_interpolation(kind: Any, value: object, *texts: Any) -> object:
+    _require_types(texts, str, NoneType)
+    return kind(value, *texts)
 
 
 def _build_typed_array(kind: Any, code: Any, item_bytes: Any, data: Any) -> object:
@@ -472,6 +490,9 @@ _CONVERSIONS: Final = (
         _build_record,
     ),
     Conversion(r"ipaddress\.IPv[46](Address|Interface|Network)", lambda value: [str(value)], _build_from_text),
+    Conversion(r"sentinel", _split_sentinel, _find_sentinel),
+    Conversion(r"string\.templatelib\.Template", list, lambda _, *parts: build_template(parts)),
+    Conversion(r"string\.templatelib\.Interpolation", split_interpolation, _build_interpolation),
     Conversion(r"array\.array", lambda array: [array.typecode, array.itemsize, array.tobytes()], _build_typed_array),
     Conversion(r"_io\.(Bytes|String)IO", _split_stream, _build_stream),
     Conversion(r"datetime\.(date)?time", _split_clock, _build_clock),

@@ -27,6 +27,7 @@ from swarm.apps.programs.encoding.result_conversions import Conversion, find_con
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, Rejection, TooLarge, name_type
 from swarm.content.dropin_format import ERROR, OBJECTS, PICKLE
 from swarm.content.ordered_sets import OrderedCopy
+from swarm.content.recent_types import FROZEN_DICTS, INTERPOLATIONS, TEMPLATES
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.content.serialization import instances, registry
 from swarm.content.serialization.decoder import translate_errors
@@ -37,8 +38,10 @@ from swarm.content.signed_pickles import is_signed_pickle, sign_pickle
 from swarm.errors import MalformedInput, UnsupportedValue
 
 _ATOMS: Final = SCALAR_TYPES | {bytes, complex}
-_BUILT_IN_CONTAINERS: Final = frozenset({list, tuple, set, frozenset, dict})
-_CONTAINERS: Final = _BUILT_IN_CONTAINERS | {OrderedDict, Counter, defaultdict, deque, SimpleNamespace, Namespace}
+_BUILT_IN_CONTAINERS: Final = frozenset({list, tuple, set, frozenset, dict, *FROZEN_DICTS})
+_CONTAINERS: Final = _BUILT_IN_CONTAINERS.union(
+    (OrderedDict, Counter, defaultdict, deque, SimpleNamespace, Namespace), TEMPLATES, INTERPOLATIONS
+)
 #: ``Codec`` counts some containers as two levels, and the wrapper adds its own.
 _MAX_PLAIN_DEPTH: Final = MAX_DEPTH // 3
 #: More than pickle allows.
@@ -125,8 +128,10 @@ def _list_children(value: Any) -> Iterable[Any]:
     kind = type(value)
     if kind not in _CONTAINERS and not issubclass(kind, OrderedCopy):
         return value.flat if _is_array(value) and value.dtype.kind == "O" else ()
-    if isinstance(value, dict):
+    if isinstance(value, (dict, *FROZEN_DICTS)):
         return chain(value, value.values())
+    if kind in INTERPOLATIONS:
+        return [value.value]
     return vars(value).values() if kind in (SimpleNamespace, Namespace) else value  # type: ignore[no-any-return]
 
 
@@ -183,6 +188,8 @@ def _split_contents(value: Any, base: Any) -> tuple[Sequence[Any], list[Any]]:
         return base.__getnewargs__(value), []
     if base in (tuple, frozenset):
         return list(base.__iter__(value)), []
+    if base in FROZEN_DICTS:
+        return list(chain.from_iterable(base.items(value))), []
     if issubclass(base, dict):
         arguments: list[Any] = [defaultdict(value.default_factory)] if base is defaultdict else []
         return arguments, list(chain.from_iterable(base.items(value)))
@@ -359,7 +366,7 @@ class _Unpacker:
         #: Classes are callable, so they are kept apart from the values.
         self._classes: dict[int, type] = {}
         self._unfilled: dict[int, Any] = {}
-        #: The depth and the expanded size of each tuple, by ID.
+        #: The depth and the expanded size of each tuple and ``frozendict``, by ID.
         self._tuples: dict[int, tuple[int, int]] = {}
         self._hashing_left_s = _HASHING_BASE_S
         self._converted_bytes = 0
@@ -420,6 +427,12 @@ class _Unpacker:
             members: set[object] = set()
             self._insert(set.add, members, arguments)
             return base.__new__(kind, members)
+        if base in FROZEN_DICTS:
+            entries: dict[object, object] = {}
+            self._insert(dict.__setitem__, entries, arguments[::2], arguments[1::2])
+            instance = base.__new__(kind, entries)
+            self._measure(instance)
+            return instance
         types = list(map(type, arguments))
         if base in (str, bytes, int, float) and types == [base]:
             return base.__new__(kind, *arguments)
@@ -454,10 +467,11 @@ class _Unpacker:
                 raise ValueError("its keys take too long to hash")
 
     def _measure(self, value: object) -> tuple[int, int]:
-        if not isinstance(value, tuple):
+        if not isinstance(value, (tuple, *FROZEN_DICTS)):
             return 0, 8 + (int.bit_length(value) // 8 if isinstance(value, int) else 0)
         if id(value) not in self._tuples:
-            depths, sizes = zip((0, 8), *map(self._measure, tuple.__iter__(value)), strict=True)
+            items, _ = _split_contents(value, classes.find_base(type(value)))
+            depths, sizes = zip((0, 8), *map(self._measure, items), strict=True)
             if max(depths) >= _MAX_TUPLE_DEPTH or sum(sizes) > _MAX_TUPLE_BYTES:
                 raise ValueError("a tuple is too deep or too large")
             self._tuples[id(value)] = (max(depths) + 1, sum(sizes))

@@ -40,6 +40,7 @@ class _Replacement:
 class StepPickler(BulkPickler):
     """A pickler of a layer's steps."""
 
+    _is_exact = True
     _is_global = False
 
     def dump(self, step: Any) -> None:

@@ -13,6 +13,7 @@ import functools
 import importlib.util
 import pickle
 import pkgutil
+import sys
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import CodeType
@@ -111,7 +112,7 @@ class LayerPickler:
         self.state.end_search(failures)
         if not self._search.names.isdisjoint(("SharedMemory", "ShareableList")):  # it may be opened by its name
             raise NeedsThisMachine(reasons.SHARED_MEMORY)
-        steps = [self.pickle_step(layers.import_submodule, name) for name in submodules]
+        steps = list(map(self._pickle_import, submodules))
         steps += self._pickle_failures(failures)
         self._find_redefined(failures, values)
         attributes = dict(self._adopt_classes(values))
@@ -121,6 +122,11 @@ class LayerPickler:
         pickles = self._pickle_values({key: values[key] for key in ordered} | attributes, b"".join(steps))
         sent = [str(key) for key in data if not key.name.endswith("__")]
         return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
+
+    def _pickle_import(self, submodule: str) -> bytes:
+        if submodule in sys.modules:
+            return self.pickle_step(layers.import_submodule, submodule)
+        return self.pickle_step(exec, f"lazy import {submodule}", {})
 
     def _pickle_values(self, values: Mapping[Global, object], prefix: bytes) -> bytes:
         """Return a prefix, and the steps that assign some globals and the new options."""

@@ -28,6 +28,7 @@ from swarm.apps.programs.pickles.reducers import Reductions
 from swarm.apps.programs.pickles.references import Pickled
 from swarm.apps.programs.pickles.restrictions import check_portable
 from swarm.apps.programs.pickles.search import Search
+from swarm.content.recent_types import FROZEN_DICTS
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import ConfigurationError
 
@@ -287,6 +288,8 @@ def holds_state(value: Any) -> bool:
         return holds_state(value.__self__)
     if kind is FunctionType:
         return bool(value.__closure__) or holds_state((value.__defaults__, *(value.__kwdefaults__ or {}).values()))
+    if issubclass(kind, FROZEN_DICTS):
+        return is_mutable(value) or any(map(holds_state, value.items()))
     return is_mutable(value) or (issubclass(kind, (tuple, frozenset)) and any(map(holds_state, value)))
 
 

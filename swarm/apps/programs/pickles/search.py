@@ -22,7 +22,9 @@ from typing import Any, Final, Protocol
 from swarm.apps.functions.privacy.source import describe_function
 from swarm.apps.functions.privacy.variables import list_words
 from swarm.apps.programs import reasons
+from swarm.apps.programs.encoding.annotations import evaluate_annotations, find_annotate
 from swarm.apps.programs.encoding.definitions import is_dispatcher, is_named_type
+from swarm.apps.programs.encoding.lazy_imports import list_lazy_submodules, list_packages, read_lazy_import
 from swarm.apps.programs.encoding.pickling import (
     MAIN,
     find_main_name,
@@ -34,9 +36,12 @@ from swarm.apps.programs.pickles.references import Pickled
 from swarm.apps.programs.pickles.restrictions import check_portable
 from swarm.apps.programs.pickles.snapshot import Global, Snapshot
 from swarm.apps.programs.reasons import NeedsThisMachine
+from swarm.content.recent_types import LAZY_IMPORTS
 
 GENERATOR_TYPES: Final = frozenset({"Generator", "Random", "RandomState"})
-_GLOBAL_OPERATIONS: Final = frozenset({"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME"})
+_GLOBAL_OPERATIONS: Final = frozenset(
+    {"LOAD_GLOBAL", "STORE_GLOBAL", "DELETE_GLOBAL", "LOAD_NAME", "LOAD_FROM_DICT_OR_GLOBALS"}
+)
 #: With these, code can reach any global of its own module, or of another.
 _OWN_LOOKUPS: Final = frozenset({"globals", "eval", "exec"})
 #: A variable in a query of pandas.
@@ -227,7 +232,16 @@ class Search:
             self.values[key] = value
             if type(value).__name__ in GENERATOR_TYPES:
                 self.generators.add(str(key))
+            if type(value) in LAZY_IMPORTS:
+                self._add_lazy_import(read_lazy_import(value).target)
             self._pending.append((key, value))
+
+    def _add_lazy_import(self, target: str) -> None:
+        """Note what a lazy import may use, as for an import statement in a function."""
+        for name in list_packages(target):
+            self._refer_to(name)
+        self.names.update(target.split(".")[1:])
+        self._is_complete = False
 
     def _scan(self, value: Any) -> None:
         """Find the globals that a function or class of the program uses."""
@@ -305,6 +319,7 @@ class Search:
             self._add_subclasses()
         if not _ANNOTATION_READERS.isdisjoint(self.names):
             self._add_quoted()
+        yield from self._follow_lazy_submodules()
         for module in sorted(self._referenced & sys.modules.keys()):
             for name in sorted(self.names & vars(sys.modules[module]).keys()):
                 submodule = f"{module}.{name}"
@@ -314,6 +329,14 @@ class Search:
                     self._submodules.add(submodule)
                     self._refer_to(submodule)
                     yield submodule
+
+    def _follow_lazy_submodules(self) -> Iterator[str]:
+        for submodule in list_lazy_submodules():
+            parent, _, name = submodule.rpartition(".")
+            if parent in self._referenced and name in self.names and submodule not in self._submodules:
+                self._submodules.add(submodule)
+                self._refer_to(submodule)
+                yield submodule
 
 
 @functools.lru_cache(maxsize=1000)
@@ -355,12 +378,9 @@ def _check_class_hooks(kind: type) -> None:
 def _list_quoted(definition: Any) -> Iterator[str]:
     """Yield the names in the strings of a definition's annotations."""
     pending: list[Any] = []
-    with contextlib.suppress(Exception):  # they may be evaluated lazily
-        if isinstance(definition, type):  # from Python 3.14, reading the attribute would change the class
-            members = vars(definition)
-            pending += (members.get("__annotations__") or members.get("__annotations_cache__") or {}).values()
-        else:
-            pending += definition.__annotations__.values()
+    with contextlib.suppress(AttributeError):  # the program may have assigned anything
+        values = evaluate_annotations(definition)
+        pending += find_annotate(definition).__code__.co_consts if values is None else values.values()
     for annotation in pending:
         if type(annotation) is str:
             with contextlib.suppress(SyntaxError, ValueError):
@@ -389,7 +409,7 @@ def _list_type_nodes(node: ast.AST) -> list[object]:
 
 
 def is_data(value: object) -> bool:
-    return not (is_definition(value) or is_named_type(value) or issubclass(type(value), ModuleType))
+    return not (is_definition(value) or is_named_type(value) or issubclass(type(value), (ModuleType, *LAZY_IMPORTS)))
 
 
 def _list_members(owner: Any) -> Iterator[tuple[str, object]]:

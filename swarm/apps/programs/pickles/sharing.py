@@ -21,13 +21,16 @@ from swarm.apps.programs.forks import Fork
 from swarm.apps.programs.pickles.digests import digest_exact
 from swarm.apps.programs.pickles.own_modules import is_own
 from swarm.apps.programs.pickles.snapshot import Global, Snapshot
+from swarm.content.recent_types import FROZEN_DICTS, LAZY_IMPORTS, SENTINELS
 
 _METHODS: Final = (types.MethodType, types.BuiltinMethodType, types.MethodWrapperType, classmethod, staticmethod)
 #: Sharing one of these matters only if it leads to a mutable object.
-_HOLDERS: Final = (tuple, frozenset, property, types.FunctionType, *_METHODS)
+_HOLDERS: Final = (tuple, frozenset, *FROZEN_DICTS, property, types.FunctionType, *_METHODS)
 _DESCRIPTORS: Final = (types.MemberDescriptorType, types.GetSetDescriptorType)
 #: These lead to the state of the whole process, which differs between runs.
 _SKIPPED: Final = (type, types.NoneType, types.ModuleType, types.FrameType, logging.Logger, *_DESCRIPTORS)
+#: These are never changed, although they are hashed by identity.
+_CONSTANTS: Final = (*LAZY_IMPORTS, *SENTINELS)
 _PLACES_PER_VALUE: Final = 2**40
 
 
@@ -121,7 +124,7 @@ def _select(values: list[Any]) -> list[object]:
 
 
 def _may_hold_state(kind: Any) -> bool:
-    if issubclass(kind, _SKIPPED):
+    if issubclass(kind, _SKIPPED) or kind in _CONSTANTS:
         return False
     return issubclass(kind, _HOLDERS) or kind.__hash__ in (None, object.__hash__) or _is_own(kind)
 

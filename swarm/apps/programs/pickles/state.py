@@ -31,13 +31,14 @@ from swarm.apps.programs.pickles.search import Search, SecretGuard, is_data
 from swarm.apps.programs.pickles.sharing import Sharing
 from swarm.apps.programs.pickles.snapshot import INITIALIZER, Form, Global, Snapshot
 from swarm.apps.programs.reasons import NeedsThisMachine
+from swarm.content.recent_types import LAZY_IMPORTS
 from swarm.content.scalars import SCALAR_TYPES
 from swarm.errors import ConfigurationError
 
 #: Beyond this, the pickle of a class or a function has data rather than code.
 _MAX_DEFINITION_BYTES: Final = 1_000_000
 #: In journals, the fingerprint of any other inherited global has two digests: the present one and the forks'.
-CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType}
+CONSTANT_TYPES: Final = SCALAR_TYPES | {bytes, BuiltinFunctionType, FunctionType, ModuleType, *LAZY_IMPORTS}
 
 Step = tuple[Callable[..., object], tuple[object, ...]]
 

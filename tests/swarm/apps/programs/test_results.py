@@ -236,6 +236,19 @@ def test_tuple_that_cannot_be_hashed_safely_is_rejected(width, depth):
         unpack({"$objects": [["class", "==", "builtins", "tuple"], *steps]})
 
 
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs frozendict")
+def test_frozendict_that_cannot_be_hashed_safely_is_rejected():
+    steps = [["create", "==@", 0, "key", index] for index in range(2000)]
+    with pytest.raises(MalformedInput, match="too deep or too large"):
+        unpack({"$objects": [["class", "==", "builtins", "frozendict"], *steps]})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 15), reason="it needs sentinel")
+def test_name_of_a_sentinel_leads_to_no_other_object():
+    with pytest.raises(MalformedInput, match="another class"):
+        unpack({"$objects": [["convert", "====", "builtins", "sentinel", "os", "environ"]]})
+
+
 @pytest.mark.parametrize("name", ["SyntaxError", "ExceptionGroup"])
 def test_exception_does_not_expand_a_range(name):
     with pytest.raises(MalformedInput, match="any length"):

@@ -209,7 +209,77 @@ pool = sender.Sender()
 pool.add(show)
 pool.run()
 """
-    assert run_program(tmp_path, program) == ["__main__ list[Tree] | int Pair[int] True"]
+    (line,) = run_program(tmp_path, program)
+    assert line.replace("__main__.", "") == "__main__ list[Tree] | int Pair[int] True"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs deferred annotations")
+def test_a_fingerprint_changes_with_an_annotation_but_not_when_that_is_read(tmp_path):
+    program = """
+import contextlib, dataclasses, typing
+from swarm.apps.programs.pickles.state import State
+def digest():
+    state = State()
+    state.search.pickle_part(lambda: Item)
+    state.digest_globals()
+    return state.fingerprints
+for source in (
+    "class Item: x: {}",
+    "class Item: x: {}; y: Hidden",
+    "class Item(typing.TypedDict): x: {}",
+    "class Item(typing.NamedTuple): x: {}; y: Hidden",
+    "@dataclasses.dataclass\\nclass Item: x: Item | {}",
+    "def Item(x: {}): pass",
+    "def Item(x: {}, y: Hidden): pass",
+    "type Item = Hidden[{}]",
+):
+    exec(source.format("str"))
+    other = digest()
+    exec(source.format("int"))
+    unread = digest()
+    with contextlib.suppress(AttributeError, NameError):
+        Item.__annotations__
+    print(other != unread == digest())
+"""
+    assert run_program(tmp_path, program) == ["True"] * 8
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs deferred annotations")
+def test_classes_of_libraries_and_of_factories_keep_deferred_annotations(tmp_path):
+    library = """
+Name = str
+def create(kind):
+    class Local:
+        size: kind
+        name: Name
+        other: Hidden
+        def method(self, name: Name) -> Hidden: pass
+    return Local
+"""
+    program = """
+import annotationlib, attrs, inspect, lib, pydantic, sender
+@attrs.define
+class Tree:
+    children: list[Tree]
+    other: Hidden = None
+class Model(pydantic.BaseModel):
+    size: int
+    parent: Model | None = None
+Local = lib.create(int)
+def show():
+    print(Tree([]), inspect.get_annotations(Model)["size"], repr(Model(size="1", parent={"size": 2})))
+    for owner in (Local, Local.method, Tree):
+        values = annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF).values()
+        print(*(getattr(value, "__forward_arg__", value) for value in values))
+show()
+pool = sender.Sender()
+pool.add(show)
+pool.run()
+"""
+    lines = run_program(tmp_path, program, library)
+    assert (len(lines), lines[:4]) == (8, lines[4:])
 
 
 @pytest.mark.slow

@@ -1,0 +1,3 @@
+"""Importing this module has a visible effect."""
+
+print("_noisy was imported")
