@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import importlib.util
 import os
@@ -86,12 +87,16 @@ def list_runtime() -> list[Path]:
 
 def cache_runtime() -> None:
     """Write the bytecode of a child's modules if it is missing. A sandbox cannot, so each would compile them again."""
-    if not all(map(_is_compiled_since_upgrade, _OBSERVER_FILES)):
-        subprocess.run([sys.executable, "-P", "-c", IMPORT_RUNTIME], capture_output=True, check=False)
+    observers = [importlib.util.cache_from_source(str(locate_module("swarm") / file)) for file in _OBSERVER_FILES]
+    if all(map(_is_compiled_since_upgrade, observers)):
+        return
+    subprocess.run([sys.executable, "-P", "-c", IMPORT_RUNTIME], capture_output=True, check=False)
+    for bytecode in observers:  # Python does not rewrite those whose source has not changed
+        with contextlib.suppress(OSError):
+            os.utime(bytecode)
 
 
-def _is_compiled_since_upgrade(file: str) -> bool:
-    bytecode = importlib.util.cache_from_source(str(locate_module("swarm") / file))
+def _is_compiled_since_upgrade(bytecode: str) -> bool:
     try:
         return os.stat(bytecode).st_ctime_ns > int(stamp_runtime())
     except OSError:

@@ -29,4 +29,4 @@ def test_bytecode_is_written_once_and_again_after_an_upgrade(tmp_path):
     compiled = {path.name.partition(".")[0] for path in package.glob("apps/functions/__pycache__/*")}
     assert compiled >= {"child", "observer", "supervised"}
     (package / "apps/functions/messages.py").touch()
-    assert cache() == "True\n"
+    assert [cache(), cache()] == ["True\n", "False\n"]
