@@ -86,7 +86,6 @@ from swarm.errors import ConfigurationError, SwarmError
 from swarm.protocol.agent import user_agent
 from swarm.system.net.bind import is_loopback_only
 from swarm.system.process.descriptors import raise_descriptor_limit
-from swarm.system.process.extras import explain_missing_libp2p
 from swarm.wire import PeerSettings
 from swarm.wire.components import Components
 
@@ -165,9 +164,6 @@ async def serve(
     """
     silence_client_errors()
     raise_descriptor_limit(WANTED_DESCRIPTORS)
-    if settings.p2p and (todo := explain_missing_libp2p()):
-        log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
-        settings = attrs.evolve(settings, p2p=False)
     settings, reserved_socket = claim_bind(settings)
     async with contextlib.AsyncExitStack() as stack:
         if reserved_socket is not None:

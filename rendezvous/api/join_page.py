@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import html
+import shlex
 from collections.abc import Sequence
 from typing import Final
 
@@ -14,7 +15,6 @@ from rendezvous.api.spec.docs_page import page
 from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.installer.line import Shell
 from swarm.protocol.signing import JoinLink, format_join_link
-from swarm.system.process.extras import format_uv_install
 from swarm.system.text import shell
 
 #: The options in the commands of an invite for computing.
@@ -170,8 +170,8 @@ def _format_install_command(charter: RootIdentity, wheel: Wheel) -> str:
     if charter.self_certified:  # uv cannot verify the certificate
         arguments += ["--allow-insecure-host", url]
     arguments.append(f"{url}/wheels/{wheel.name}#sha256={wheel.sha256}")
-    create = f"uv venv --allow-existing --python 3.13 {_ENVIRONMENT}"
-    return f"{create} &&\n{_ACTIVATE} &&\n{format_uv_install(*arguments)}"
+    create = f"uv venv --allow-existing --python 3.14 {_ENVIRONMENT}"
+    return f"{create} &&\n{_ACTIVATE} &&\nuv pip install {shlex.join(arguments)}"
 
 
 def _render_command(name: str, command: str) -> str:

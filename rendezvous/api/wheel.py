@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final
 
 import attrs
+import swarm_bundled
 
 import rendezvous
 import swarm
@@ -79,11 +80,11 @@ def _build_wheel() -> Wheel:
 
 
 def _read_package_files() -> Iterator[tuple[str, bytes]]:
-    for package in (swarm, rendezvous):
+    for package, patterns in ((swarm, _PATTERNS), (rendezvous, _PATTERNS), (swarm_bundled, ("**/*",))):
         directory = Path(package.__path__[0])
-        for path in sorted(path for pattern in _PATTERNS for path in directory.glob(pattern)):
+        for path in sorted(path for pattern in patterns for path in directory.glob(pattern)):
             name = path.relative_to(directory.parent).as_posix()
-            if path.is_file() and "/." not in name:
+            if path.is_file() and "/." not in name and "/__pycache__/" not in name:
                 yield name, path.read_bytes()
 
 

@@ -9,40 +9,28 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import attrs
-
 from rendezvous.chain.keystore import keystore_address, read_passphrase, unlock
+from swarm.eth.transactions import SignedTransaction, sign_transaction
 from swarm.model import Address
-
-
-@attrs.frozen(kw_only=True)
-class SignedTransaction:
-    """A raw signed transaction and its hash."""
-
-    raw: bytes
-    hash: str
+from swarm.protocol.signing import address_of, sign_digest
 
 
 class LocalSigner:
     """A signer that holds a 32-byte private key in this process."""
 
     def __init__(self, key: bytes) -> None:
-        from eth_account import Account
-
-        self._account: Final = Account.from_key(key)
-        self.address: Address = self._account.address
+        self._key: Final = key
+        self.address: Address = address_of(key)
 
     def __repr__(self) -> str:
         return f"<LocalSigner {self.address}>"
 
     def sign_digest(self, digest: bytes) -> str:
         """Sign a 32-byte digest and return r, s and v as one hex string."""
-        return "0x" + bytes(self._account.unsafe_sign_hash(digest).signature).hex()
+        return sign_digest(self._key, digest)
 
     def sign_transaction(self, transaction: Mapping[str, Any]) -> SignedTransaction:
-        """Sign an EIP-1559 transaction: ``chainId nonce to data value gas maxFeePerGas maxPriorityFeePerGas``."""
-        signed = self._account.sign_transaction(dict(transaction))
-        return SignedTransaction(raw=bytes(signed.raw_transaction), hash="0x" + bytes(signed.hash).hex())
+        return sign_transaction(self._key, transaction)
 
 
 def open_signer(keystore: Path, passphrase_file: Path | None) -> LocalSigner:

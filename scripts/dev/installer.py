@@ -20,10 +20,10 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 CACHE = ROOT / (os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "task-swarm"
 VENV = Path(os.path.normpath(ROOT / (os.environ.get("SWARM_VENV") or ".venv")))
-#: The versions of Python on which libp2p runs, newest first.
-PYTHONS = ("3.13", "3.12", "3.11")
-#: The second Python for tests of sent code. It always differs from the suite's, which must support libp2p.
-OTHER_PYTHON = "3.14"
+#: The versions of Python for which every dependency has wheels, newest first.
+PYTHONS = ("3.14", "3.13", "3.12", "3.11")
+#: The second Python for tests of sent code. It always differs from the suite's.
+OTHER_PYTHON = "3.15"
 #: Each lock is a superset of the previous one, so a larger environment also satisfies a smaller request.
 LOCKS = ("root", "dev")
 #: The version and the binary of each conda-forge package.
@@ -38,7 +38,7 @@ EMULATED = {
     "arm": ("linux-aarch64", "aarch64-manylinux_2_34", "bin/python", f"lib/python{PYTHONS[0]}/site-packages"),
     "wine": ("win-64", "x86_64-pc-windows-msvc", "python.exe", "Lib/site-packages"),
 }
-#: Locks are complete. Resolving them again would reject the override of fastecdsa in pyproject.toml.
+#: Locks are complete, and the worker's leaves out some requirements on purpose.
 FROM_LOCK = ("--no-deps", "--require-hashes", "-r")
 #: A file that is written last, and records what a directory was installed from.
 STAMP = ".task-swarm"
@@ -146,7 +146,8 @@ def find_pip(python: str | Path) -> list[str | Path]:
 
 
 def use_index_of_pip(python: Path) -> None:
-    """Make uv use the package index that pip is configured for."""
+    """Make uv use the package index that pip is configured for, and the system's certificates."""
+    os.environ["UV_SYSTEM_CERTS"] = "1"
     index = os.environ.get("PIP_INDEX_URL") or read_output(python, "-m", "pip", "config", "get", "global.index-url")
     if index:
         os.environ["UV_DEFAULT_INDEX"] = index
@@ -237,7 +238,7 @@ def install_python(version: str = PYTHONS[0]) -> Path:
 def install_other_python() -> Path:
     python = install_python(OTHER_PYTHON)
     wheels = python.parents[1] / "wheels"
-    pins = [f"{name}=={read_pin('dev', name)}" for name in ("blake3", "msgspec", "orjson")]
+    pins = [f"{name}=={read_pin('dev', name)}" for name in ("blake3", "msgspec")]
 
     def download() -> None:
         with step(f"wheels for Python {OTHER_PYTHON}"):
@@ -263,7 +264,7 @@ def install_emulated_python(name: str) -> Path:
         log = Path(f"{prefix}.log")
         use_index_of_pip(VENV / "bin/python")
         with step(f"the packages of {lock} for {platform}"):
-            options = ("--python", native, "--python-platform", target, "--target", prefix / packages, "--system-certs")
+            options = ("--python", native, "--python-platform", target, "--target", prefix / packages)
             run(VENV / "bin/uv", "pip", "install", *options, *FROM_LOCK, lock, log=log)
         # An emulator takes minutes for this. It fails for a few files that are never imported.
         read_output(native, "-I", "-m", "compileall", "-q", "-x", "/tests?/", (prefix / packages).parent)
@@ -281,14 +282,14 @@ def read_version(python: str | Path) -> str:
 
 
 def choose_python() -> str | Path:
-    """Return an interpreter on which libp2p runs, and install one if necessary."""
-    candidates = [VENV / "bin/python", "python3", f"python{PYTHONS[0]}"]
+    """Return an interpreter for which every dependency has wheels, and install one if necessary."""
+    candidates = [VENV / "bin/python", f"python{PYTHONS[0]}", "python3"]
     if requested := os.environ.get("PYTHON"):
         candidates = [requested]
     for candidate in candidates:
         if read_version(candidate).startswith(PYTHONS):
             return candidate
-    report(f"libp2p does not run on Python {sys.version.split()[0]}, so the environment will use {PYTHONS[0]}")
+    report(f"some packages lack wheels for Python {sys.version.split()[0]}, so this will use {PYTHONS[0]}")
     return install_python()
 
 
@@ -296,13 +297,14 @@ def install_packages(*arguments: str) -> None:
     """Install with uv, which is much faster, or else with pip, for example if only pip has the right settings."""
     python, log = VENV / "bin/python", VENV / "pip.log"
     try:
-        run(VENV / "bin/uv", "pip", "install", "--python", python, "--system-certs", *arguments, log=log)
+        run(VENV / "bin/uv", "pip", "install", "--python", python, *arguments, log=log)
     except InstallError:
         run(python, "-m", "pip", "install", *arguments, log=log)
 
 
 def describe_environment(lock: str) -> str:
-    digest = hash_files("pyproject.toml", "scripts/dev/installer.py", "locks/build.txt", f"locks/{lock}.txt")
+    scripts = ("scripts/dev/bundle_libp2p.py", "scripts/dev/installer.py")
+    digest = hash_files("pyproject.toml", *scripts, "locks/build.txt", f"locks/{lock}.txt")
     return f"{ROOT} {lock} {digest}"
 
 
@@ -331,17 +333,16 @@ def create_environment(lock: str) -> None:
     with step(f"the packages of locks/{lock}.txt", "try again, or see docs/installation.md if a build failed"):
         install_packages("--no-build-isolation", *FROM_LOCK, f"locks/{lock}.txt")
     with step("the project"):
-        install_packages("--no-build-isolation", "--no-deps", "-e", ".")
+        install_packages("--no-build-isolation", "--no-deps", "--force-reinstall", "-e", ".")
+    for packages in VENV.glob("lib/python3*/site-packages"):
+        if not (stubs := packages / "libp2p-stubs").is_symlink():
+            stubs.symlink_to("swarm_bundled/libp2p")  # for mypy
     try:
         run(python, "-m", "compileall", "-q", "swarm", "rendezvous", log=log)
     except InstallError:
         report("cannot write bytecode in this checkout; start-up will be slower")
     (VENV / STAMP).write_text(describe_environment(lock))
     report(f"ready: {VENV}/bin/swarm, swarm-worker, swarm-root")
-
-
-def find_package(name: str) -> Path | None:
-    return next(VENV.glob(f"lib/python3*/site-packages/{name}"), None)
 
 
 def install_environment(lock: str) -> None:
@@ -351,8 +352,7 @@ def install_environment(lock: str) -> None:
         raise InstallError(f"unknown dependency set: {lock}", f"choose one of {', '.join(LOCKS)}")
 
     def is_ready() -> bool:
-        libp2p = find_package(f"libp2p-{read_pin(lock, 'libp2p')}.dist-info")  # the user may have replaced it
-        if not ((VENV / "bin/python").exists() and (VENV / "bin/swarm").exists() and libp2p):
+        if not ((VENV / "bin/python").exists() and (VENV / "bin/swarm").exists()):
             return False
         return read_text(VENV / STAMP) in map(describe_environment, LOCKS[LOCKS.index(lock) :])
 

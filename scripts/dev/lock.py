@@ -55,7 +55,6 @@ def hash_requirements() -> str:
         sorted(project["project"]["dependencies"]),
         {extra: sorted(names) for extra, names in project["project"]["optional-dependencies"].items()},
         project["dependency-groups"],
-        project["tool"]["uv"],
         LOCKS,
         [line for line in (ROOT / "locks/worker-excludes.in").read_text().splitlines() if line[:1].isalnum()],
     ]

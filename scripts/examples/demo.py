@@ -43,7 +43,6 @@ from swarm.content.manifest import decode_manifest
 from swarm.errors import ConfigurationError, SwarmError
 from swarm.model import TERMINAL, RefusalCode, Status
 from swarm.protocol.receipts import check_receipt
-from swarm.system.process.extras import explain_missing_libp2p
 from swarm.system.process.retention import delete_tree
 from swarm.system.text.ids import shorten_address
 from swarm.wire import NewTask, TaskView
@@ -176,9 +175,7 @@ def show_progress(message: str) -> None:
 
 
 def find_programs(*, unpaid: bool) -> tuple[str | None, Path | None]:
-    """Check that every part can run, and return Node.js and Kubo unless they are not needed."""
-    if remedy := explain_missing_libp2p():
-        raise DemoError(remedy)
+    """Return Node.js and Kubo, unless they are not needed."""
     if unpaid:
         return None, None
     try:

@@ -29,6 +29,7 @@ from swarm.eth.json_rpc import (
     response_errors,
     result_of,
 )
+from swarm.eth.transactions import sign_transaction
 from swarm.eth.vouchers import MAX_WEI, Channel
 from swarm.model import Address, Wei
 from swarm.system.net.error_text import reason_of
@@ -256,9 +257,8 @@ class ChainReader:
             RpcUnreachable: The node did not respond, but may have accepted the transaction. Retrying is safe because a
                 voucher is never paid twice.
         """
-        from eth_account import Account
-
-        signed = Account.from_key(key).sign_transaction(
+        signed = sign_transaction(
+            key,
             {
                 "type": 2,
                 "chainId": chain_id,
@@ -269,10 +269,10 @@ class ChainReader:
                 "gas": plan.gas,
                 "maxFeePerGas": plan.max_fee_wei,
                 "maxPriorityFeePerGas": plan.tip_wei,
-            }
+            },
         )
-        tx_hash = "0x" + bytes(signed.hash).hex()
-        self.call("eth_sendRawTransaction", "0x" + bytes(signed.raw_transaction).hex())
+        tx_hash = signed.hash
+        self.call("eth_sendRawTransaction", "0x" + signed.raw.hex())
         receipt = await_receipt(
             lambda: self.call("eth_getTransactionReceipt", tx_hash),
             f"the transaction {tx_hash}",

@@ -5,7 +5,7 @@ can be paid twice (see ``contracts/ITaskEscrow.sol``). Python, ethers and the co
 all three are tested against ``tests/vectors/escrow.json``.
 
 Every hashed value is one 32-byte word, so ``abi.encode`` is concatenation. These functions are pure: the caller must
-check that collateral covers a voucher. Ethereum libraries take half a second to load and are imported lazily.
+check that collateral covers a voucher.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from uuid import UUID
 import attrs
 
 from swarm.errors import MalformedInput
+from swarm.eth import secp256k1
 from swarm.eth.abi import WORD_BYTES, address_word, hash_domain, keccak, uint_word, word
 from swarm.model import Address, TaskId, Wei
 
@@ -138,11 +139,7 @@ def voucher_digest(escrow: Escrow, voucher: Voucher) -> bytes:
 
 def sign_voucher(escrow: Escrow, voucher: Voucher, requester_key: bytes) -> bytes:
     """Sign a voucher with a 32-byte private key. The 64-byte signature (r, vs) is deterministic (RFC 6979)."""
-    from eth_account import Account
-
-    signed = Account.unsafe_sign_hash(voucher_digest(escrow, voucher), private_key=requester_key)
-    parity = signed.v - 27
-    return uint_word(signed.r, bits=256) + uint_word(signed.s | parity << _PARITY_SHIFT, bits=256)
+    return _compact(secp256k1.sign(requester_key, voucher_digest(escrow, voucher)))
 
 
 def compact_signature(signature: str) -> bytes:
@@ -153,8 +150,12 @@ def compact_signature(signature: str) -> bytes:
         raise MalformedInput("the signature must be hexadecimal") from exc
     if len(raw) != SIGNATURE_BYTES + 1 or raw[-1] not in (27, 28):
         raise MalformedInput("the signature must consist of r, s, and a v of 27 or 28")
-    s = int.from_bytes(raw[WORD_BYTES:SIGNATURE_BYTES])
-    return raw[:WORD_BYTES] + uint_word(s | (raw[-1] - 27) << _PARITY_SHIFT, bits=256)
+    return _compact(raw[:-1] + bytes([raw[-1] - 27]))
+
+
+def _compact(signature: bytes) -> bytes:
+    s = int.from_bytes(signature[WORD_BYTES:SIGNATURE_BYTES])
+    return signature[:WORD_BYTES] + uint_word(s | signature[-1] << _PARITY_SHIFT, bits=256)
 
 
 def voucher_signer(escrow: Escrow, voucher: Voucher, signature: bytes) -> Address | None:
@@ -162,18 +163,10 @@ def voucher_signer(escrow: Escrow, voucher: Voucher, signature: bytes) -> Addres
 
     The caller must compare the result with ``voucher.requester``.
     """
-    from eth_keys.datatypes import Signature
-    from eth_keys.exceptions import BadSignature
-    from eth_utils.exceptions import ValidationError
-
     if len(signature) != SIGNATURE_BYTES:
         return None
-    r, vs = int.from_bytes(signature[:WORD_BYTES]), int.from_bytes(signature[WORD_BYTES:])
+    r, vs = signature[:WORD_BYTES], int.from_bytes(signature[WORD_BYTES:])
     parity, s = vs >> _PARITY_SHIFT, vs & (1 << _PARITY_SHIFT) - 1
     if s > _MAX_S:
         return None
-    try:
-        key = Signature(vrs=(parity, r, s)).recover_public_key_from_msg_hash(voucher_digest(escrow, voucher))
-    except (BadSignature, ValidationError):
-        return None
-    return key.to_checksum_address()
+    return secp256k1.recover_signer(voucher_digest(escrow, voucher), r + uint_word(s, bits=256) + bytes([parity]))

@@ -154,7 +154,7 @@ def _hash_dependencies(wheel: Path) -> bytes:
 def _copy_packages(wheel: Path, source: Path, target: Path) -> None:
     """Combine a wheel with another version's dependencies. With links, damage to one version would reach both."""
     shutil.copytree(source, target)
-    for directory in [target / "swarm", *target.glob("task_swarm-*.dist-info")]:
+    for directory in [target / "swarm", target / "swarm_bundled", *target.glob("task_swarm-*.dist-info")]:
         shutil.rmtree(directory)
     with zipfile.ZipFile(wheel) as archive:
         archive.extractall(target)

@@ -21,8 +21,8 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from swarm.errors import MalformedInput, UntrustedSettings
-from swarm.eth.abi import address_word, checksummed, hash_domain, is_address, keccak
-from swarm.protocol import secp256k1
+from swarm.eth import secp256k1
+from swarm.eth.abi import address_word, hash_domain, is_address, keccak
 from swarm.wire import Enrolment, Settings, Signature, SignedSettings, decode
 
 SEED_BYTES: Final = 32
@@ -182,11 +182,7 @@ def sign_digest(eth_key: bytes, digest: bytes) -> str:
 
 def address_of(eth_key: bytes) -> str:
     """Return the address of a 32-byte Ethereum private key."""
-    return _address_of(secp256k1.derive_public_key(eth_key))
-
-
-def _address_of(public_key: bytes) -> str:
-    return checksummed(keccak(public_key)[-20:])
+    return secp256k1.derive_address(eth_key)
 
 
 def recover(digest: bytes, signature: str) -> str | None:
@@ -203,8 +199,7 @@ def recover(digest: bytes, signature: str) -> str | None:
     if len(raw) != 65:
         return None
     raw[64] -= 27 if raw[64] >= 27 else 0
-    public_key = secp256k1.recover_public_key(digest, bytes(raw))
-    return None if public_key is None else _address_of(public_key)
+    return secp256k1.recover_signer(digest, bytes(raw))
 
 
 def compute_digest(enrolment: Enrolment, *, network_id: str, root_peer: str) -> bytes:

@@ -24,7 +24,6 @@ from swarm.protocol.identity import Identity, load_identity, lock_directory
 from swarm.protocol.signing import JoinLink, parse_join_link
 from swarm.system.net.certificates import write_ca_bundle
 from swarm.system.process.exception_groups import single_exception
-from swarm.system.process.extras import explain_missing_libp2p
 from swarm.system.process.fast_import import WSL_ADVICE
 from swarm.system.process.portable import HANGUP_SIGNAL, IS_WINDOWS
 from swarm.system.process.sd_notify import notify_ready
@@ -83,9 +82,6 @@ def start(
         join_link = parse_join_link(link)
     except MalformedInput as exc:
         raise ConfigurationError(str(exc), hint="a link looks like https://root.example/join#INVITE.KEYID") from exc
-    if settings.p2p and (todo := explain_missing_libp2p()):
-        log.warning("p2p_unavailable", todo=todo, until_then="HTTPS")
-        settings = attrs.evolve(settings, p2p=False)
     _validate_settings(settings)
     for application in applications:
         application.check(settings)

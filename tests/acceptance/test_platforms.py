@@ -1,4 +1,4 @@
-"""Other operating systems, and installations without libp2p. ``scripts/checks/install`` tests the installers."""
+"""Other operating systems. ``scripts/checks/install`` tests the installers."""
 
 from __future__ import annotations
 
@@ -13,14 +13,8 @@ import pytest
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import MAIN, PROJECT, Scene, command, until
 from swarm.protocol.identity import is_locked
-from swarm.system.process.extras import format_libp2p_install
 
 pytestmark = pytest.mark.slow
-
-
-def command_after(statement: str, program: str) -> list[str]:
-    python, option, code = command(program)
-    return [python, option, f"import sys; {statement}; {code}"]
 
 
 def test_local_swarm_on_macos_crawls_and_exits_with_a_killed_command(scene: Scene) -> None:
@@ -36,20 +30,6 @@ def test_local_swarm_on_macos_crawls_and_exits_with_a_killed_command(scene: Scen
     crawl.kill()
 
     until(lambda: not any(map(is_locked, directories)), "the root and the worker to exit")
-
-
-def test_root_and_worker_run_without_libp2p_and_explain_how_to_add_it(scene: Scene) -> None:
-    hide = "sys.modules['libp2p'] = None"
-    ready = scene.directory / "ready.json"
-    options = ["--data", str(scene.directory / "root"), "--bind", "127.0.0.1:0", "--ready-file", str(ready)]
-    root = scene.start("root", [*command_after(hide, "swarm-root"), "run", *options])
-    until(ready.exists, "the root", guard=[root])
-    link = json.loads(ready.read_text())["join_link"]
-    worker = scene.start("worker", [*command_after(hide, "swarm-worker"), link, "--data", str(scene.directory / "w")])
-    until(lambda: "worker_started" in worker.log.read_text(), "the worker", guard=[worker])
-
-    for program in (root, worker):
-        assert f"run: {format_libp2p_install()}" in program.log.read_text()
 
 
 @pytest.mark.parametrize("program", ["swarm", "swarm-root"])

@@ -15,13 +15,10 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
-from swarm.system.process.extras import FASTECDSA_OVERRIDE
-
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 EXTRAS = PROJECT["project"]["optional-dependencies"]
 BASE = PROJECT["project"]["dependencies"]
-OVERRIDES = {item.name: item for item in map(Requirement, PROJECT["tool"]["uv"]["override-dependencies"])}
 REQUIREMENTS = {
     "root": BASE,
     "dev": BASE + [wanted for extra in EXTRAS.values() for wanted in extra],
@@ -54,7 +51,7 @@ def walk_requirements(wanted: list[str]) -> Iterator[tuple[str, Requirement]]:
                 seen.add(key)
                 needed = map(Requirement, requires(requirement.name) or ())
                 waiting += [
-                    (requirement.name, OVERRIDES.get(item.name, item))
+                    (requirement.name, item)
                     for item in needed
                     if item.marker is None or item.marker.evaluate({"extra": extra})
                 ]
@@ -80,10 +77,6 @@ def test_installed_versions_match_lock() -> None:
     }
     pinned = pins("dev")
     assert {name: pinned[name] for name in installed} == installed
-
-
-def test_suggested_commands_use_the_same_override_as_the_locks() -> None:
-    assert [str(item) for item in OVERRIDES.values()] == [FASTECDSA_OVERRIDE]
 
 
 @pytest.mark.parametrize("script", ["scripts/dev/installer.py", "scripts/contract/slither"])

@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-
-from swarm.system.process.extras import LIBP2P_VERSION
 
 ROOT = Path(__file__).parents[2]
 #: It runs the installer itself with a real Python, and only logs the installer's commands.
@@ -24,7 +21,6 @@ case "$*" in
   *) echo "$0 $*" >>"$SWARM_VENV/calls" ;;
 esac
 """
-LIBP2P = f"lib/python3.11/site-packages/libp2p-{LIBP2P_VERSION}.dist-info"
 
 
 def write_program(path: Path, version: str = "3.11.0") -> Path:
@@ -45,7 +41,6 @@ def venv(tmp_path: Path) -> Path:
     """A fake environment, which is also the cache."""
     for name in ("python", "uv", "swarm", "activate"):
         write_program(tmp_path / "bin" / name)
-    (tmp_path / LIBP2P).mkdir(parents=True)
     (tmp_path / "pip-1.whl").touch()
     return tmp_path
 
@@ -73,7 +68,7 @@ def test_setup_installs_again_only_if_something_is_missing(venv: Path) -> None:
     run(venv, "setup demo")
     assert run(venv, "setup worker").stderr == ""
     assert "ready:" in run(venv, "setup dev").stderr
-    shutil.rmtree(venv / LIBP2P)
+    (venv / "bin/swarm").unlink()
     assert "ready:" in run(venv).stderr
 
 
@@ -94,17 +89,17 @@ def test_failed_setup_stops_the_demo_and_can_be_retried(venv: Path) -> None:
     assert "demo.py" in (venv / "calls").read_text()
 
 
-def test_setup_replaces_a_python_that_cannot_run_libp2p(venv: Path) -> None:
-    supported = add_to_cache(venv, "python-3.13/bin/python", "python", "3.13.1")
-    result = run(venv, PYTHON=str(write_program(venv / "bin/python", "3.14.0")))
-    assert "the environment will use 3.13" in result.stderr
+def test_setup_replaces_a_python_that_lacks_wheels(venv: Path) -> None:
+    supported = add_to_cache(venv, "python-3.14/bin/python", "python", "3.14.1")
+    result = run(venv, PYTHON=str(write_program(venv / "bin/python", "3.15.0")))
+    assert "this will use 3.14" in result.stderr
     assert f"{supported} -I -m venv" in (venv / "calls").read_text()
 
 
 def test_a_replaced_environment_keeps_the_users_packages(tmp_path: Path) -> None:
     old = tmp_path / "environment"
     for name in ("bin/python", "pyvenv.cfg", "lib/own_package.py"):
-        write_program(old / name, "3.14.0")
+        write_program(old / name, "3.15.0")
     result = run(tmp_path, SWARM_VENV=str(old), PYTHON=str(write_program(tmp_path / "python")))
     (kept,) = tmp_path.glob("environment.old-*")
     assert (kept / "lib/own_package.py").exists()

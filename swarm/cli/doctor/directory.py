@@ -25,7 +25,6 @@ from swarm.protocol.root_proof import RootUnproven
 from swarm.protocol.signing import peer_id_from_seed, verify_settings
 from swarm.system.net.certificates import ROOT_CERTIFICATE_FILE
 from swarm.system.net.plain_http import secure_url
-from swarm.system.process.extras import explain_missing_libp2p
 from swarm.wire import Response, decode
 from swarm.wire.network import BOOTSTRAP, DHT, INBOUND, KNOWN, MDNS
 from swarm.worker.api.credentials import Membership, read_membership, read_settings
@@ -221,14 +220,8 @@ def _check_ledger(file: Path) -> Iterator[Finding]:
 
 def _check_peers(path: Path) -> Iterator[Finding]:
     """Report how the known peers were last discovered. The list is saved at least every 30 seconds."""
-    if todo := explain_missing_libp2p():
-        yield warning("libp2p", "not installed; tasks come only from the API", todo)
-        return
-    try:
-        from swarm.peer.known import KnownPeers  # raises if the installed libp2p version is unsupported
-    except ConfigurationError as exc:
-        yield from_error("libp2p", exc)
-        return
+    from swarm.peer.known import KnownPeers
+
     known = list(KnownPeers(path / "peers.json"))
     if known:
         methods = Counter(_DISCOVERY_METHODS.get(peer.found_by or "", _OTHER_METHOD) for peer in known)

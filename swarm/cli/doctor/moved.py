@@ -14,7 +14,6 @@ from typing import Final
 from swarm.errors import ConfigurationError
 from swarm.protocol.identity import read_private
 from swarm.protocol.signing import peer_id_from_seed
-from swarm.system.process.extras import explain_missing_libp2p
 
 #: The user is waiting, and online peers respond within a second or two.
 SEARCH_TIMEOUT_S: Final = 5.0
@@ -28,7 +27,7 @@ def successor_of(path: Path, url: str) -> str | None:
         url: Its last URL.
     """
     term, peers_file = _read_term(path / "ledger.sqlite"), path / "peers.json"
-    if term is None or not peers_file.exists() or explain_missing_libp2p():
+    if term is None or not peers_file.exists():
         return None
     try:
         seed = bytes.fromhex((read_private(path / "swarm.key") or b"").decode().strip())

@@ -19,6 +19,7 @@ from swarm.cli.worker.options import load_settings
 from swarm.cli.worker.wallet import fetch_earnings, list_lines
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import parse_wei, show_wei
+from swarm.protocol.signing import address_of
 from swarm.system.process.command_line import Command, setting_option
 from swarm.system.process.settings import declared
 from swarm.system.text.terminal import fit
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
     from swarm.cli.worker.withdrawals import Confirm
     from swarm.eth.chain_reader import ChainReader
     from swarm.eth.vouchers import Channel, Escrow, Voucher
-    from swarm.model import Address, Wei
+    from swarm.model import Wei
     from swarm.worker.payments.voucher_checks import VerifiedVoucher
     from swarm.worker.payments.voucher_store import StoredAccount, StoredVoucher
 
@@ -247,8 +248,6 @@ def _redeem(
     node: ChainReader, escrow: Escrow, vouchers: Sequence[VerifiedVoucher], key: bytes, confirm_payment: Confirm
 ) -> None:
     """Redeem one contract's vouchers in a single transaction, skipping those with nothing due."""
-    from eth_account import Account as EthAccount
-
     from swarm.eth.calldata import redeem_batch_data
 
     due: list[tuple[Voucher, bytes, Channel]] = []
@@ -265,7 +264,7 @@ def _redeem(
         return
     total_wei = sum(channel.due_wei(voucher.cumulative_wei) for voucher, _, channel in due)
     data = redeem_batch_data([(voucher, signature) for voucher, signature, _ in due])
-    sender: Address = EthAccount.from_key(key).address
+    sender = address_of(key)
     plan = node.prepare(escrow.address, data, sender=sender, due_wei=total_wei)
     total = f"{show_wei(total_wei)} in total; " if len(due) > 1 else ""
     click.echo(f"{total}gas costs {sender} at most {show_wei(plan.cost_wei)}", err=True)

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Protocol
 
 import click
-from eth_account import Account as EthAccount
 
 from swarm.errors import ConfigurationError
 from swarm.eth.amounts import show_wei
 from swarm.eth.calldata import withdraw_data
+from swarm.protocol.signing import address_of
 
 if TYPE_CHECKING:
     from swarm.eth.chain_reader import ChainReader
@@ -30,7 +30,7 @@ class Confirm(Protocol):
 
 def send_ether(node: ChainReader, to: Address, *, chain_id: int, key: bytes, confirm: Confirm) -> None:
     """Send a key's balance, less a reserve for gas."""
-    sender: Address = EthAccount.from_key(key).address
+    sender = address_of(key)
     if to == sender:
         raise ConfigurationError(f"{to} is the worker's own address", hint="pass the address of your wallet")
     if not node.ether(sender):
@@ -57,7 +57,7 @@ def collect_credits(
     Raises:
         ConfigurationError: A credit belongs to another address. The hint gives the transaction that withdraws it.
     """
-    sender: Address = EthAccount.from_key(key).address
+    sender = address_of(key)
     holders = dict.fromkeys((account.escrow, account.payee) for account in accounts)
     held = {(escrow, payee): wei for escrow, payee in holders if (wei := node.credit(escrow.address, payee))}
     if not held:

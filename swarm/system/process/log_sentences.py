@@ -18,7 +18,6 @@ Sentences = Mapping[str, str]
 _COMMON: Final[Sentences] = {
     "library_logged": "{library}: {said}",
     "metrics_served": "Metrics are served at {url}",
-    "p2p_unavailable": "The peer-to-peer network is unavailable: there is no DHT, mDNS or gossip.",
     "mdns_unavailable": "Peers cannot be discovered by mDNS: {reason}",
     "block_rotted": "The stored block {cid} is damaged.",
     "store_upgrading": "Upgrading the stored results in {directory}: {blocks_done} blocks done.",

@@ -1,14 +1,16 @@
-"""The decoding of the text files that users save. A byte order mark decides, or else Firefox's detector."""
+"""The decoding of the text files that users save. A byte order mark decides, or else a detector."""
 
 from __future__ import annotations
 
 import codecs
+from typing import Final
 
-from swarm.errors import ConfigurationError
-
-
-class DetectorMissing(ConfigurationError):
-    """This installation cannot guess encodings."""
+#: The WHATWG labels of the encodings that Firefox guesses. Rarer ones, such as KZ-1048, only add wrong guesses.
+_GUESSED: Final = (
+    *(f"windows-{page}" for page in (874, *range(1250, 1259))),
+    *("ibm866", "koi8-u", "iso-8859-2", "iso-8859-5", "iso-8859-6", "iso-8859-7", "iso-8859-8"),
+    *("big5", "euc-jp", "euc-kr", "gb18030", "iso-2022-jp", "shift_jis"),
+)
 
 
 def decode_text(data: bytes) -> str:
@@ -26,18 +28,15 @@ def detect_encoding(sample: bytes, *, is_complete: bool) -> str:
     try:
         codecs.getincrementaldecoder("utf-8")().decode(sample, is_complete)
     except UnicodeDecodeError:
-        return guess_label(sample, is_complete=is_complete)
+        return guess_label(sample)
     return "utf-8"
 
 
-def guess_label(sample: bytes, *, is_complete: bool) -> str:
-    """Return the WHATWG label that Firefox's detector guesses for bytes that are not UTF-8."""
-    try:
-        from chardetng_py import EncodingDetector
-    except ImportError as exc:
-        raise DetectorMissing(
-            "detecting the encoding requires chardetng-py, which Python 3.14 lacks on Arm; reinstall with Python 3.13"
-        ) from exc
-    detector = EncodingDetector()
-    detector.feed(sample, last=is_complete)
-    return str(detector.guess(tld=None, allow_utf8=False)).replace("cp874", "windows-874")
+def guess_label(sample: bytes) -> str:
+    """Return the WHATWG label of the likeliest encoding for bytes that are not UTF-8."""
+    import chardet
+    import webencodings
+
+    labels = {webencodings.lookup(label).codec_info.name: label for label in _GUESSED}
+    name = chardet.detect(sample, include_encodings=labels, compat_names=False)["encoding"]
+    return labels.get(codecs.lookup(name or "cp1252").name, "windows-1252")

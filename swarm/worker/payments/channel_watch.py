@@ -17,6 +17,7 @@ from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth.calldata import redeem_data
 from swarm.eth.chain_reader import display_node_url, open_chain_reader
 from swarm.eth.vouchers import Channel
+from swarm.protocol.signing import address_of
 from swarm.worker.payments.voucher_checks import Account, VerifiedVoucher
 
 log = structlog.get_logger()
@@ -64,8 +65,6 @@ def check_channel(url: str, account: Account, last: VerifiedVoucher | None, key:
         ConfigurationError: the chain is wrong, the contract is missing, or the gas is unaffordable or exceeds the
             payout.
     """
-    from eth_account import Account as EthAccount
-
     contract = account.escrow.address
     with open_chain_reader(url) as node:
         node.check_chain(account.escrow.chain_id)
@@ -75,7 +74,7 @@ def check_channel(url: str, account: Account, last: VerifiedVoucher | None, key:
         if not channel.exit_at or last is None or not due_wei:
             return status
         data = redeem_data(last.voucher, last.signature)
-        sender = EthAccount.from_key(key).address
+        sender = address_of(key)
         plan = node.prepare(contract, data, sender=sender, due_wei=due_wei)
         if plan.cost_wei >= due_wei:  # a node that inflates fees must not drain the worker's ether
             raise ConfigurationError(

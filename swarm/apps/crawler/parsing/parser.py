@@ -192,8 +192,6 @@ class Parser:
         finally:
             self.backlog -= 1
         response = orjson.loads(head)
-        if response.get("unavailable"):
-            raise TaskFailed(_PARSER_UNAVAILABLE, response["error"], retryable=True)
         if "reason" in response:
             raise TaskFailed(response["reason"], response["error"], retryable=response["reason"] == NO_PDF)
         if "error" in response:

@@ -37,7 +37,6 @@ from swarm.errors import MalformedInput
 from swarm.system.process.fast_import import import_lean
 from swarm.system.process.frames import encode_frame, read_frame
 from swarm.system.process.portable import confine_process, exit_after
-from swarm.system.text.decoding import DetectorMissing
 
 if TYPE_CHECKING:
     from swarm.apps.crawler.extract.html_tree import HtmlPage
@@ -100,8 +99,8 @@ def _parse(head: bytes, page: bytes) -> tuple[bytes, bytes]:
             links = msgspec.json.encode(extract_links(tree, text, lines if found_fields else b"", **link_options))
     except ExtractionError as exc:
         return orjson.dumps({"error": str(exc), "reason": exc.reason}), b""
-    except (MalformedInput, DetectorMissing) as exc:
-        return orjson.dumps({"error": str(exc), "unavailable": isinstance(exc, DetectorMissing)}), b""
+    except MalformedInput as exc:
+        return orjson.dumps({"error": str(exc)}), b""
     except MemoryError:
         return orjson.dumps({"error": "parsing the page exceeded the memory limit"}), b""
     response = {"count": count, "found": found_fields, "links_bytes": len(links), "losses": losses.take()}

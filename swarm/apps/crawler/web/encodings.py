@@ -145,7 +145,7 @@ def _declared_labels(body: bytes) -> Iterator[bytes]:
 
 
 def _guess_encoding(body: bytes) -> str:
-    """Return UTF-8 if the bytes fit it, otherwise the guess of Firefox's detector."""
+    """Return UTF-8 if the bytes fit it, otherwise the detector's guess."""
     escape = _ISO_2022_ESCAPE.search(body)
     if escape is None:
         text = body.decode("utf-8", "replace")
@@ -154,7 +154,7 @@ def _guess_encoding(body: bytes) -> str:
         sample = b" ".join(body[max(0, match.start() - _WORD_BYTES) : match.end()] for match in _iter_samples(body))
     else:
         sample = body[escape.start() :]
-    return python_name(guess_label(sample[:_SAMPLE_BYTES], is_complete=False)) or "cp1252"
+    return python_name(guess_label(sample[:_SAMPLE_BYTES])) or "cp1252"
 
 
 def _iter_samples(body: bytes) -> Iterator[re.Match[bytes]]:

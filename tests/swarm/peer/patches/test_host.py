@@ -45,7 +45,6 @@ from harness.peers import (
     send_rpc,
     signed,
 )
-from swarm.errors import ConfigurationError
 from swarm.peer.patches import dht as dht_patches
 from swarm.peer.patches import host as host_patches
 from swarm.peer.patches.dht import build_dht
@@ -677,14 +676,6 @@ async def test_shutdown_closes_all_sockets_concurrently() -> None:
 async def _visit(hub) -> None:  # type: ignore[no-untyped-def]
     async with open_host() as visitor:
         await connect(visitor, hub)
-
-
-def test_unsupported_libp2p_version_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"libp2p 0\.9\.0 is installed") as excinfo:
-        swarm.peer.check_version("0.9.0")
-
-    assert excinfo.value.hint is not None
-    assert "requires 0.8.1" in str(excinfo.value)
 
 
 @pytest.mark.slow

@@ -1,5 +1,3 @@
-import sys
-
 import pytest
 
 from swarm.system.text.decoding import decode_text
@@ -18,9 +16,3 @@ from swarm.system.text.decoding import decode_text
 )
 def test_saved_text_is_decoded(text, encoding):
     assert decode_text(f"{text}\r\n\x1a".encode(encoding)) == f"{text}\r\n"
-
-
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
-def test_text_with_a_byte_order_mark_needs_no_detector(monkeypatch, encoding):
-    monkeypatch.setitem(sys.modules, "chardetng_py", None)
-    assert decode_text("\ufeffcafé".encode(encoding)) == "café"

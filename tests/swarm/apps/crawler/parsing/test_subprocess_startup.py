@@ -110,14 +110,6 @@ def test_a_parser_that_cannot_start_is_reported_with_its_error(tmp_path: Path) -
     assert process.stderr.count("parser_start_failed") == 2
 
 
-def test_a_page_that_needs_the_missing_encoding_detector_is_retried(tmp_path: Path) -> None:
-    (tmp_path / "chardetng_py.py").write_text("raise ImportError")
-    command = [sys.executable, "-c", PARSE_TWO_ENCODINGS]
-    environment = {**os.environ, "PYTHONPATH": str(tmp_path)}
-    output = subprocess.check_output(command, env=environment, text=True, timeout=TEST_TIMEOUT_S)
-    assert output.startswith("cp1251 True parser_unavailable: detecting the encoding requires chardetng-py")
-
-
 def test_the_parser_finds_packages_that_are_only_on_pythonpath(tmp_path: Path) -> None:
     venv.create(tmp_path, symlinks=True)
     search_path = [str(Path(swarm.__file__).parent.parent), sysconfig.get_path("purelib")]
