@@ -33,8 +33,10 @@ def find_runtime(python: str) -> str:
     executable = os.stat(_find_executable(python))
     name = f"{executable.st_ino}-{os.stat(sys.prefix).st_ino}.json"
     file = os.path.join(locate_xdg_home("cache"), "task-swarm", "runtimes", name)
-    # Installing a package changes the time of its directory.
-    stamps = [f"{entry} {os.stat(entry).st_mtime_ns}" for entry in sys.path if os.path.isdir(entry)]
+    # Installing a package changes the time of its directory. The command's own directory has none, and a run
+    # on hosts in place creates a file there, to find out whether they can change it.
+    entries = sys.path if sys.flags.safe_path else sys.path[1:]
+    stamps = [f"{entry} {os.stat(entry).st_mtime_ns}" for entry in entries if os.path.isdir(entry)]
     # In a checkout, the runtime's list of packages can change without an installation.
     builder = os.path.join(os.path.dirname(__file__), "runtime.py")
     key = [executable.st_dev, executable.st_ctime_ns, builder, os.stat(builder).st_mtime_ns, *stamps]
