@@ -3,14 +3,28 @@
 from __future__ import annotations
 
 import codecs
+import re
 from typing import Final
 
-#: The WHATWG labels of the encodings that Firefox guesses. Rarer ones, such as KZ-1048, only add wrong guesses.
-_GUESSED: Final = (
-    *(f"windows-{page}" for page in (874, *range(1250, 1259))),
-    *("ibm866", "koi8-u", "iso-8859-2", "iso-8859-5", "iso-8859-6", "iso-8859-7", "iso-8859-8"),
-    *("big5", "euc-jp", "euc-kr", "gb18030", "iso-2022-jp", "shift_jis"),
-)
+#: The encodings that Firefox guesses, with their WHATWG labels. Rarer ones, such as KZ-1048, only add wrong guesses.
+_LABELS: Final = {
+    **{f"cp{page}": f"windows-{page}" for page in (874, *range(1250, 1259))},
+    **{f"iso8859-{part}": f"iso-8859-{part}" for part in (2, 5, 6, 7, 8)},
+    "big5hkscs": "big5",
+    "cp866": "ibm866",
+    "cp932": "shift_jis",
+    "cp949": "euc-kr",
+    "euc_jis_2004": "euc-jp",
+    "gb18030": "gb18030",
+    "iso2022_jp_2": "iso-2022-jp",
+    "koi8-u": "koi8-u",
+}
+#: A few paragraphs are as informative as the whole text.
+_SAMPLE_BYTES: Final = 2_048
+#: Non-ASCII bytes with the words between them, up to a tag or a line's end. No encoding reuses those bytes.
+_NON_ASCII_TEXT: Final = re.compile(rb"(?:[\x80-\xff][^<>\n\x80-\xff]{0,32}){1,1024}")
+#: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
+_WORD_BYTES: Final = 16
 
 
 def decode_text(data: bytes) -> str:
@@ -32,11 +46,21 @@ def detect_encoding(sample: bytes, *, is_complete: bool) -> str:
     return "utf-8"
 
 
-def guess_label(sample: bytes) -> str:
+def guess_label(data: bytes) -> str:
     """Return the WHATWG label of the likeliest encoding for bytes that are not UTF-8."""
     import chardet
-    import webencodings
 
-    labels = {webencodings.lookup(label).codec_info.name: label for label in _GUESSED}
-    name = chardet.detect(sample, include_encodings=labels, compat_names=False)["encoding"]
-    return labels.get(codecs.lookup(name or "cp1252").name, "windows-1252")
+    sample = _sample_non_ascii_text(data) or data  # ISO-2022-JP has only ASCII bytes
+    guess = chardet.detect(sample, max_bytes=_SAMPLE_BYTES, include_encodings=_LABELS, compat_names=False)
+    return _LABELS.get(guess["encoding"] or "", "windows-1252")
+
+
+def _sample_non_ascii_text(data: bytes) -> bytes:
+    """Leave out long ASCII text, such as a thousand URLs around one Russian name, which misleads the detector."""
+    sample, end = b"", 0
+    for match in _NON_ASCII_TEXT.finditer(data):
+        sample += data[max(end, match.start() - _WORD_BYTES) : match.end()]
+        end = match.end()
+        if len(sample) > _SAMPLE_BYTES:
+            break
+    return sample

@@ -44,14 +44,8 @@ _MAX_VALUES: Final = 8
 
 #: A UTF-8 page may contain a few truncated characters. It needs this many continuation bytes per decoding error.
 _MIN_BYTES_PER_ERROR: Final = 10
-#: Detection takes 1 ms per kB, and a few paragraphs are as informative as the whole page.
-_SAMPLE_BYTES: Final = 2_048
-#: From a non-ASCII byte to the next tag. No encoding reuses the bytes of < and >.
-_NON_ASCII_TEXT: Final = re.compile(rb"[\x80-\xff][^<>]*")
 #: ISO-2022-JP is plain ASCII apart from these escape sequences.
 _ISO_2022_ESCAPE: Final = re.compile(rb"\x1b[$(]")
-#: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
-_WORD_BYTES: Final = 16
 
 
 def python_name(label: str) -> str | None:
@@ -151,19 +145,7 @@ def _guess_encoding(body: bytes) -> str:
         text = body.decode("utf-8", "replace")
         if text.count("\ufffd") * _MIN_BYTES_PER_ERROR <= len(body) - len(text):
             return "utf-8"
-        sample = b" ".join(body[max(0, match.start() - _WORD_BYTES) : match.end()] for match in _iter_samples(body))
-    else:
-        sample = body[escape.start() :]
-    return python_name(guess_label(sample[:_SAMPLE_BYTES])) or "cp1252"
-
-
-def _iter_samples(body: bytes) -> Iterator[re.Match[bytes]]:
-    size_bytes = 0
-    for match in _NON_ASCII_TEXT.finditer(body):
-        yield match
-        size_bytes += len(match[0])
-        if size_bytes > _SAMPLE_BYTES:
-            return
+    return python_name(guess_label(body[escape.start() :] if escape else body)) or "cp1252"
 
 
 def _decode_leniently(body: bytes, name: str) -> str:
