@@ -12,10 +12,12 @@ from eth.db.atomic import AtomicDB
 from eth.exceptions import InsufficientFunds
 from eth.vm.execution_context import ExecutionContext
 from eth.vm.forks.prague.state import PragueState
-from eth.vm.forks.prague.transactions import PragueTransactionBuilder
+from eth.vm.forks.prague.transactions import PragueTypedTransaction
 from eth.vm.message import Message
 from eth_utils.address import to_canonical_address, to_checksum_address
 from eth_utils.crypto import keccak
+
+from swarm.eth.secp256k1 import recover_signer
 
 CHAIN_ID = 31337
 #: The per-transaction gas cap (EIP-7825), which this EVM does not enforce.
@@ -48,6 +50,17 @@ class BlockContext:
     base_fee: int
 
 
+class _Decoded(PragueTypedTransaction):
+    """A transaction whose signature libsecp256k1 checks. py-evm would take 50 ms, in pure Python."""
+
+    def get_sender(self) -> bytes:
+        signature = self.r.to_bytes(32) + self.s.to_bytes(32) + bytes([self.y_parity])
+        return to_canonical_address(recover_signer(keccak(self.get_message_for_signing()), signature))
+
+    def check_signature_validity(self) -> None:
+        self.get_sender()
+
+
 @attrs.frozen
 class Transaction:
     """A decoded EIP-1559 transaction."""
@@ -65,7 +78,7 @@ class Transaction:
     @classmethod
     def read(cls, raw: bytes) -> Transaction:
         """Decode a raw transaction and recover its sender."""
-        decoded = PragueTransactionBuilder.decode(raw)
+        decoded = _Decoded.decode(raw)
         decoded.validate()
         return cls(
             hash="0x" + decoded.hash.hex(),
@@ -136,7 +149,7 @@ class State:
     def run(self, tx: Transaction) -> ExecutionResult:
         """Apply a transaction. A revert consumes only its nonce and gas."""
         self._inner.lock_changes()
-        computation = self._inner.apply_transaction(PragueTransactionBuilder.decode(tx.raw))
+        computation = self._inner.apply_transaction(_Decoded.decode(tx.raw))
         return _result_of(computation, tx.gas - computation.get_gas_remaining())
 
     def run_out_of_gas(self, tx: Transaction) -> ExecutionResult:

@@ -8,8 +8,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
-from eth_account import Account
-
 from harness.ledger import World
 from rendezvous.chain import escrow
 from rendezvous.chain.audit import Auditor
@@ -29,6 +27,7 @@ from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.eth import calldata
+from swarm.eth.secp256k1 import derive_address
 from swarm.eth.vouchers import Channel, chain_task_id
 from swarm.ipfs.cid import raw_cid
 from swarm.model import Status, TaskId
@@ -44,7 +43,7 @@ REWARD = 10**15
 def worker(name: str) -> WorkerRef:
     """Return a worker whose address is derived from its name."""
     key = hashlib.sha256(name.encode()).digest()
-    return WorkerRef(Account.from_key(key).address, f"{name}-instance")
+    return WorkerRef(derive_address(key), f"{name}-instance")
 
 
 ALICE, BOB = worker("alice"), worker("bob")

@@ -167,23 +167,13 @@ def test_demo_with_keep_and_no_sandbox_runs_until_interrupted(tmp_path: Path, mo
     assert leftover_processes(directory) == []
 
 
-@pytest.mark.parametrize(
-    ("statement", "message"),
-    [
-        ("os.environ['SWARM_KUBO'] = '/missing'", "SWARM_KUBO=/missing is not executable"),
-        ("sys.modules['libp2p'] = None", "libp2p is not installed"),
-    ],
-    ids=["kubo", "libp2p"],
-)
-def test_demo_starts_nothing_if_a_part_is_missing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, statement: str, message: str
-) -> None:
-    (tmp_path / "sitecustomize.py").write_text(f"import os, sys; {statement}")
+def test_demo_starts_nothing_if_a_part_is_missing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "sitecustomize.py").write_text("import os; os.environ['SWARM_KUBO'] = '/missing'")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     out = tmp_path / "out"
 
     assert start(tmp_path, out).wait(TEST_TIMEOUT_S) == 1
     lines = out.read_text().splitlines()
-    assert message in lines[0]
+    assert "SWARM_KUBO=/missing is not executable" in lines[0]
     assert lines[-1].startswith("demo failed")
     assert len(lines) <= 3

@@ -39,10 +39,10 @@ except MalformedInput as exc:
 def test_nesting_that_overruns_the_stack_is_refused(shape: str) -> None:
     module, name, head, tail = SHAPES[shape]
     result = subprocess.run(
-        [sys.executable, "-c", PROGRAM, module, name, head.decode(), tail.decode(), "200000"],
+        [sys.executable, "-c", PROGRAM, module, name, head.decode(), tail.decode(), "2000000"],
         capture_output=True,
         text=True,
         check=False,
     )
     assert result.returncode == 0, result.stderr[-500:]
-    assert "recursion" in result.stdout
+    assert "while deserializing" in result.stdout
