@@ -15,7 +15,7 @@ class PublicKey:
         return self._data
 
     def verify(self, signature: bytes, message: bytes) -> bool:
-        return dsa.verify(hashlib.sha256(message).digest(), self._data, signature)
+        return dsa.verify(hashlib.sha256(message).digest(), self._data, signature, normalize=True)
 
 
 class PrivateKey:
