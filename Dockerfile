@@ -2,8 +2,7 @@
 #
 #   docker build -t task-swarm .
 #   docker run --rm -v swarm:/data task-swarm swarm crawl https://example.com/ -e title=h1::text
-FROM debian:13-slim AS build
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates python3
+FROM python:3.14-slim-trixie AS build
 COPY . /src
 WORKDIR /src
 # Run scripts/setup, replace the editable install with a regular one, and remove the build tools other than uv.
@@ -13,9 +12,9 @@ RUN SWARM_VENV=/opt/swarm scripts/setup \
     && /opt/swarm/bin/uv pip install --python /opt/swarm --no-deps --compile-bytecode /wheel/*.whl \
     && /opt/swarm/bin/uv pip uninstall --python /opt/swarm pip
 
-FROM debian:13-slim
+FROM python:3.14-slim-trixie
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates postgresql-client python3 \
+    && apt-get install -y --no-install-recommends postgresql-client \
     && rm -rf /var/lib/apt/lists/* \
     && useradd --create-home --home-dir /data swarm \
     && install --directory --owner swarm /link

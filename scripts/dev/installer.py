@@ -330,7 +330,7 @@ def create_environment(lock: str) -> None:
         run(*find_pip(python), "install", "--no-compile", *FROM_LOCK, "locks/build.txt", log=log)
     use_index_of_pip(python)
     os.environ.setdefault("UV_COMPILE_BYTECODE", "1")
-    with step(f"the packages of locks/{lock}.txt", "try again, or see docs/installation.md if a build failed"):
+    with step(f"the packages of locks/{lock}.txt", "try again, or see docs/reference/installation.md#platforms"):
         install_packages("--no-build-isolation", *FROM_LOCK, f"locks/{lock}.txt")
     with step("the project"):
         install_packages("--no-build-isolation", "--no-deps", "--force-reinstall", "-e", ".")
