@@ -170,14 +170,6 @@ def pytest_pycollect_makeitem(
     return (yield)
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Make ``xdist_group`` work: xdist 3.8 appends the group to ``_nodeid``, which pytest 9.2 no longer reads."""
-    for item in items:
-        if grouped_id := vars(item).get("_nodeid"):
-            item._id = type(item.id).parse(grouped_id)
-
-
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Keep the garbage collector from scanning the modules and tests, which last as long as the run."""

@@ -14,7 +14,7 @@ from tests.plugins.cpu_report import open_task_clock
 
 pytestmark = pytest.mark.slow
 
-OWN_PLUGINS = ("services", "selection", "progress", "cpu_limit", "cpu_report")
+OWN_PLUGINS = ("services", "selection", "groups", "progress", "cpu_limit", "cpu_report")
 PLUGINS = ["xdist.plugin", *(f"tests.plugins.{name}" for name in OWN_PLUGINS)]
 KINDS = """
     @pytest.fixture
@@ -90,6 +90,17 @@ def test_an_interrupted_run_continues_with_all_tests_that_have_not_passed(run_te
     outcomes, _ = run_tests(source, "-n1", "--passed-file=passed")
     assert (first["killed"], first["later"]) == ("FAILED", "PASSED")
     assert outcomes == {"failed": "FAILED", "teardown": "ERROR", "killed": "PASSED"}
+
+
+def test_a_module_fixture_is_created_in_only_one_process(run_tests):
+    source = """
+        @pytest.fixture(scope="module")
+        def server(): os.mkdir("created")
+        @pytest.mark.parametrize("number", range(4))
+        def test_served(server, number): ...
+    """
+    outcomes, _ = run_tests(source, "-n2", "--dist=loadgroup")
+    assert list(outcomes.values()) == ["PASSED"] * 4
 
 
 def test_a_costly_test_must_be_marked(run_tests):
