@@ -7,7 +7,8 @@ The installation is a virtual environment whose path never changes, so a service
 - ``swarm-worker``: the launcher. It is written last, so an installation without it is incomplete.
 
 A ``.pth`` file selects the version. It is replaced only when a new version is complete, and a worker that is already
-running keeps the files of its own.
+running keeps the files of its own. The environment's ``site-packages`` has that file, and the packages that the owner
+has added.
 """
 
 from __future__ import annotations
@@ -15,14 +16,15 @@ from __future__ import annotations
 import ensurepip
 import errno
 import hashlib
+import importlib.metadata
 import json
 import os
 import platform
+import re
 import shlex
 import shutil
 import subprocess
 import sys
-import sysconfig
 import time
 import venv
 import zipfile
@@ -30,13 +32,14 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from swarm.installer.selection import PREVIOUS_SELECTION, SELECTION_FILE, read_selection
+from swarm.installer.selection import PREVIOUS_SELECTION, SELECTION_FILE, read_selection, remove_selection_files
 
 #: These have no wheels, but need no compiler.
 SOURCE_PACKAGES: Final = ("python-baseconv", "varint")
 _IS_WINDOWS: Final = os.name == "nt"
 LAUNCHER: Final = "swarm-worker.cmd" if _IS_WINDOWS else "swarm-worker"
 _INTERPRETER: Final = "Scripts/python.exe" if _IS_WINDOWS else "bin/python"
+_PYTHON_VERSION: Final = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LAUNCH: Final = "-P -m swarm.cli.worker.installed"
 #: A version must import these before it replaces the last one.
 _CHECKED_MODULES: Final = (
@@ -105,14 +108,20 @@ def install(home: Path, wheel: Path) -> None:
         if packages.exists():
             _rename(packages, wheel.with_name("damaged"))
         _rename(staged, packages)
+    _migrate_added_packages(home, wheel.with_name("added"))
     _select(home, packages, wheel.parent)
 
 
 def install_lock(lock: Path, *options: str | Path, environment: dict[str, str] | None = None) -> None:
     """Install the packages of a lock file. pip checks their digests, and uses the user's index and proxy."""
-    checks = ("--require-hashes", "--no-deps", "--only-binary=:all:", f"--no-binary={','.join(SOURCE_PACKAGES)}")
+    checks = ("--require-hashes", f"--no-binary={','.join(SOURCE_PACKAGES)}")
+    _run_pip(*checks, *options, "-r", lock, environment=environment)
+
+
+def _run_pip(*options: str | Path, environment: dict[str, str] | None = None) -> None:
     quiet = ("--quiet", "--no-input", "--disable-pip-version-check", "--root-user-action=ignore")
-    arguments = ("install", "--no-user", "--no-cache-dir", "--no-compile", *checks, *quiet, *options, "-r", lock)
+    wheels = ("--no-deps", "--only-binary=:all:")
+    arguments = ("install", "--no-user", "--no-cache-dir", "--no-compile", *wheels, *quiet, *options)
     variables = _read_pip_settings() | {"PIP_CONFIG_FILE": os.devnull} | (environment or {})
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("PIP_")}
     _run("cannot install the packages", "-s", _find_pip() / "pip", *arguments, environment=inherited | variables)
@@ -183,6 +192,42 @@ def _remove_unused(target: Path) -> None:
             file.unlink()
 
 
+def _migrate_added_packages(home: Path, staged: Path) -> None:
+    """Keep the packages that the owner has added, if the installed worker has another minor version of Python.
+
+    They are copied, because some may be editable or private. Those with compiled modules also get the wheels of the
+    same releases for this Python. The names of such modules include the version, so the old Python keeps its own.
+    """
+    if not (home / LAUNCHER).exists():
+        return
+    (old,) = re.findall(r"(?m)^version = (\d+\.\d+)", (home / "pyvenv.cfg").read_text(encoding="utf-8"))
+    source = _locate_site_packages(home, old)
+    if old == _PYTHON_VERSION or not source.exists():
+        return
+    digits = old.replace(".", "")
+    added = importlib.metadata.distributions(path=[str(source)])
+    pins = [f"{one.name}=={one.version}" for one in added if f"-cp{digits}-" in (one.read_text("WHEEL") or "")]
+    staged.mkdir()
+    if pins:
+        print(f"Installing the packages that you have added for Python {_PYTHON_VERSION}...", flush=True)
+        try:
+            _run_pip("--target", staged, *pins)
+        except InstallError as exc:
+            failure = f"a package that you have added cannot be installed for Python {_PYTHON_VERSION}"
+            remedy = f"upgrade or uninstall it with {home / _INTERPRETER} -m pip, and run the line again"
+            raise InstallError(failure, *exc.args[1:], remedy) from None
+    target = _locate_site_packages(home, _PYTHON_VERSION)
+    if source != target:
+        ignore = shutil.ignore_patterns(SELECTION_FILE, f"*.cpython-{digits}[.-]*")
+        shutil.rmtree(target, ignore_errors=True)  # a failed update may have left it
+        shutil.copytree(source, target, symlinks=True, ignore=ignore)
+    shutil.copytree(staged, target, dirs_exist_ok=True)
+
+
+def _locate_site_packages(home: Path, python_version: str) -> Path:
+    return home / ("Lib/site-packages" if _IS_WINDOWS else f"lib/python{python_version}/site-packages")
+
+
 def _check_version(packages: Path) -> None:
     _run("the new version does not start", "-I", "-c", f"{_activate(packages)}; import {', '.join(_CHECKED_MODULES)}")
 
@@ -224,7 +269,7 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
     interpreter = home / _INTERPRETER
     if not (home / LAUNCHER).exists():
         venv.create(home, symlinks=not _IS_WINDOWS)
-    site_packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(home)}))
+    site_packages = _locate_site_packages(home, _PYTHON_VERSION)
     site_packages.mkdir(parents=True, exist_ok=True)
     launcher = f'#!/bin/sh\nunset PYTHONHOME\nexec {shlex.quote(str(interpreter))} {_LAUNCH} "$@"\n'
     if _IS_WINDOWS:
@@ -247,6 +292,7 @@ def _select(home: Path, packages: Path, temporary: Path) -> None:
         paths.insert(-1, interpreter)
     for path in paths:
         _rename(temporary / path.name, path)
+    remove_selection_files(home, keep=paths)
 
 
 def _rename(source: Path, target: Path) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Collection
 from pathlib import Path
 from typing import Final
 
@@ -20,8 +21,7 @@ _INTERPRETER_LINK: Final = "bin/python"
 
 def read_selection(home: Path) -> str:
     """Return a copy of the selection. It covers the interpreter too, because an upgrade can replace that."""
-    paths = [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
-    files = {path.relative_to(home).as_posix(): path.read_text(encoding="utf-8") for path in paths}
+    files = {path.relative_to(home).as_posix(): path.read_text(encoding="utf-8") for path in _list_files(home)}
     link = home / _INTERPRETER_LINK
     return json.dumps({"files": files, "interpreter": os.readlink(link) if link.is_symlink() else None})
 
@@ -38,3 +38,15 @@ def restore_selection(home: Path, selection: str) -> None:
     if saved["interpreter"] is not None:
         temporary.symlink_to(saved["interpreter"])
         temporary.replace(home / _INTERPRETER_LINK)
+    remove_selection_files(home, keep=[home / name for name in saved["files"]])
+
+
+def remove_selection_files(home: Path, *, keep: Collection[Path]) -> None:
+    """Remove the files of other minor versions of Python. The directories that they name would be kept for ever."""
+    for path in _list_files(home):
+        if path not in keep:
+            path.unlink()
+
+
+def _list_files(home: Path) -> list[Path]:
+    return [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]

@@ -3,13 +3,17 @@
 import hashlib
 import os
 import shutil
+import subprocess
 import sys
 import zipfile
 from pathlib import Path
 
 import pytest
 
+from harness.package_index import write_files
+from swarm.content.environment import OWN_PYTHON
 from swarm.installer.install import _CHECKED_MODULES, APP_CONTROL_ADVICE, InstallError, _find_pip, install, install_lock
+from swarm.installer.selection import PREVIOUS_SELECTION, read_selection, restore_selection
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("install")]
 
@@ -112,6 +116,38 @@ def test_dependencies_are_copied_unless_they_are_damaged_or_changed(tmp_path, in
     assert (install_version(home, 3, lock) / "tea.py").read_text() == "version = 1"
 
     assert (install_version(home, 4, publish(index, 2)) / "tea.py").read_text() == "version = 2"
+
+
+def test_added_packages_follow_the_worker_to_another_python(tmp_path, index):
+    home = tmp_path / "home"
+    first = install_version(home, 1, "", "")
+    old = (home / f"lib/python{OWN_PYTHON}").rename(home / "lib/python3.10") / "site-packages"
+    (home / "pyvenv.cfg").write_text("version = 3.10.1\n")
+    added = {
+        "private.py": "",
+        "tea.cpython-310-x86_64-linux-gnu.so": "",
+        "tea-1.dist-info/METADATA": "Name: tea\nVersion: 1\n",
+        "tea-1.dist-info/WHEEL": "Tag: cp310-cp310-linux_x86_64\n",
+    }
+    write_files(old, added)
+    selection = read_selection(home)
+
+    publish(index, 2)
+    with pytest.raises(
+        InstallError, match=r"(?s)that you have added cannot be installed.*tea==1.*upgrade or uninstall"
+    ):
+        install_version(home, 2, "", "")
+    assert read_selection(home) == selection
+
+    publish(index, 1)
+    install_version(home, 3, "", "")
+    program = "import private, swarm.only_3, tea; print(tea.version)"
+    assert subprocess.check_output([home / "bin/python", "-I", "-c", program]) == b"1\n"
+    assert list(home.rglob("*.so")) == [old / "tea.cpython-310-x86_64-linux-gnu.so"]
+    assert first.name not in read_selection(home)  # or it would never be removed
+
+    restore_selection(home, (home / PREVIOUS_SELECTION).read_text())
+    assert read_selection(home) == selection
 
 
 def test_library_that_windows_blocks_gets_advice(tmp_path, index):

@@ -62,6 +62,17 @@ def remove_old_versions(home: Path) -> None:
                 path.rename(home / f"old-{path.name}")  # a partial directory must not keep its name
     for path in home.glob("old-*"):
         shutil.rmtree(path, ignore_errors=True)
+    _remove_old_environments(home, selection)
+
+
+def _remove_old_environments(home: Path, selection: str) -> None:
+    """Remove the added packages and the links of each minor version of Python that the installation no longer has."""
+    for path in home.glob("lib/python3.*"):
+        if path.name not in selection and not any(home.glob(f"python-*/lib/{path.name}")):
+            shutil.rmtree(path, ignore_errors=True)
+    for path in home.glob("bin/*"):
+        if not path.exists():
+            path.unlink(missing_ok=True)
 
 
 def _list_own_directories() -> set[Path]:

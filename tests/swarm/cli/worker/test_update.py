@@ -20,8 +20,10 @@ LINK = "http://127.0.0.1:1/join"
 
 def select(home: Path, name: str, minor: int) -> None:
     site_packages = home / f"lib/python3.{minor}/site-packages"
-    for directory in (site_packages, home / "bin", home / f"packages-{name}", home / f"python-{name}"):
+    library = home / f"python-{name}/lib/python3.{minor}"
+    for directory in (site_packages, home / "bin", home / f"packages-{name}", library):
         directory.mkdir(parents=True, exist_ok=True)
+    (home / f"python-{name}/python3").touch()
     (site_packages / "task-swarm.pth").write_text(f"packages-{name}")
     (home / "pyvenv.cfg").write_text(f"home = python-{name}")
     (home / "bin/python").unlink(missing_ok=True)
@@ -52,6 +54,7 @@ def test_rollback_restores_the_interpreter_too(tmp_path, minor):
     assert (tmp_path / "bin/python").readlink() == tmp_path / "python-old/python3"
     assert (tmp_path / "pyvenv.cfg").read_text() == "home = python-old"
     assert (tmp_path / "lib/python3.13/site-packages/task-swarm.pth").read_text() == "packages-old"
+    assert read_selection(tmp_path) == previous
 
 
 def test_selected_and_running_versions_are_not_removed(tmp_path):
@@ -64,6 +67,21 @@ def test_selected_and_running_versions_are_not_removed(tmp_path):
 
     remaining = sorted(path.name for path in tmp_path.glob("*-*"))
     assert remaining == ["packages-running", "packages-selected", "python-selected"]
+
+
+def test_added_packages_are_removed_with_their_python(tmp_path):
+    select(tmp_path, "old", 13)
+    (tmp_path / "bin/python3.13").symlink_to(tmp_path / "python-old/python3")
+    (tmp_path / "lib/python3.13/site-packages/task-swarm.pth").unlink()
+    select(tmp_path, "new", 14)
+
+    with (tmp_path / "python-old/in-use.lock").open("a+") as lock:
+        lock_file(lock.fileno(), is_shared=True)
+        remove_old_versions(tmp_path)
+        assert (tmp_path / "lib/python3.13/site-packages").exists()
+    remove_old_versions(tmp_path)
+
+    assert [path.name for path in (*tmp_path.glob("lib/*"), *tmp_path.glob("bin/*"))] == ["python3.14", "python"]
 
 
 def test_the_previous_release_can_open_what_a_failed_trial_has_opened():
