@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Sequence
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -100,12 +101,15 @@ def write_python_lock() -> None:
     lock: dict[str, dict[str, object]] = {version: {} for version in PYTHONS}
     for version, builds in lock.items():
         for platform in SYSTEMS:
-            specs = [f"python {version}.*"]
-            if version == WORKER_PYTHON:
-                specs += WORKER_PROGRAMS.get(platform, ())
-            elif platform == "win-64":  # it runs no sent code
+            is_for_worker = version == WORKER_PYTHON
+            if platform == "win-64" and not is_for_worker:  # it runs no sent code
                 continue
-            packages = solve_packages(specs, platform)
+            packages = solve_packages(version, WORKER_PROGRAMS.get(platform, ()) if is_for_worker else (), platform)
+            if packages is None:
+                print(f"conda-forge has no Python {version} for {platform}", flush=True)
+                if is_for_worker:
+                    os._exit(1)
+                continue
             with tempfile.TemporaryDirectory() as directory:
                 builds[platform] = {"sha256": write_archive(packages, Path(directory, "python")), "packages": packages}
     LOCK_FILE.write_text(json.dumps(lock, indent=2) + "\n")
@@ -113,20 +117,31 @@ def write_python_lock() -> None:
     os._exit(0)  # do not finalize the interpreter while rattler's threads run
 
 
-def solve_packages(specs: list[str], platform: str) -> dict[str, str]:
-    """Return the digests of the conda packages that meet some requirements, by their paths in the channel."""
+def solve_packages(version: str, programs: Sequence[str], platform: str) -> dict[str, str] | None:
+    """Return the digests of the packages for a Python and some programs by their paths, or None if any is missing."""
     import installer
 
     from rendezvous.api.installer.python import CHANNEL
 
     sys.path.append(str(installer.install_rattler()))
     import rattler
+    from rattler.exceptions import SolverError
 
     virtual = [
         rattler.GenericVirtualPackage(rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0"))
         for name, version in SYSTEMS[platform].items()
     ]
-    records = asyncio.run(rattler.solve([CHANNEL], specs, platforms=[platform, "noarch"], virtual_packages=virtual))
+    solution = rattler.solve(
+        [CHANNEL],
+        [f"python {version}.*", *programs],
+        platforms=[platform, "noarch"],
+        virtual_packages=virtual,
+        constraints=[f"python_abi * *_cp{version.replace('.', '')}"],  # a free-threaded build's name ends with "t"
+    )
+    try:
+        records = asyncio.run(solution)
+    except SolverError:
+        return None
     return {
         f"{record.subdir}/{record.file_name}": record.sha256.hex()
         for record in sorted(records, key=lambda record: record.file_name)

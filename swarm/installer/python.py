@@ -12,7 +12,7 @@ import msgspec
 
 LOCK_FILE: Final = Path(__file__).with_name("python.json")
 #: The version on which installed workers run. The other versions are only for sent code.
-WORKER_PYTHON: Final = "3.13"
+WORKER_PYTHON: Final = "3.14"
 #: The oldest systems on which the builds work.
 MIN_GLIBC: Final = (2, 28)
 MIN_MACOS: Final = (14, 0)
