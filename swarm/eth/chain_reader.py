@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import attrs
 import httpx
-import orjson
+import msgspec
 
 from swarm.errors import ConfigurationError, RpcError, RpcUnreachable
 from swarm.eth.abi import WORD_BYTES
@@ -113,7 +113,7 @@ class ChainReader:
             RpcUnreachable: No valid response arrived in time.
             RpcError: The node returned an error.
         """
-        body = orjson.dumps(build_request(1, method, params))
+        body = msgspec.json.encode(build_request(1, method, params))
         headers = {"Content-Type": "application/json", "Accept-Encoding": "identity"}
         deadline = time.monotonic() + RESPONSE_DEADLINE_S
         try:

@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-import orjson
+import msgspec
 
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.model import Wei
@@ -84,8 +84,8 @@ def decode_body(raw: bytes, *, status: int) -> Any:
         InvalidResponse: The body is not JSON.
     """
     try:
-        return orjson.loads(raw)
-    except orjson.JSONDecodeError as exc:
+        return msgspec.json.decode(raw)
+    except (ValueError, RecursionError) as exc:
         raise InvalidResponse(f"HTTP {status} with a non-JSON body") from exc
 
 

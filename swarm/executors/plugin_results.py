@@ -9,7 +9,6 @@ from typing import Any
 
 import attrs
 import msgspec
-import orjson
 
 from swarm.content.call_values import to_json
 from swarm.content.calls import RESULT_KEY
@@ -27,6 +26,8 @@ async def store_return_value(value: object, task: TaskBody, tools: Tools) -> Exe
     Raises:
         TaskFailed: The value cannot be represented.
     """
+    import orjson  # the workers of --on import this module, and lack it
+
     first, *others = (UrlOutcome(url=url) for url in task.outcome_urls)
     if value is not None:
         lines = [orjson.dumps(record, _encode_bytes, orjson.OPT_APPEND_NEWLINE) for record in _list_records(value)]

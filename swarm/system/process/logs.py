@@ -11,18 +11,22 @@ The root and the worker call ``configure_screen`` on a terminal, to show sentenc
 from __future__ import annotations
 
 import contextlib
+import datetime
+import enum
 import functools
 import io
 import json as json_module
 import logging
+import math
 import sys
 import time
+import uuid
 from collections import deque
 from collections.abc import Callable, Mapping, MutableMapping
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn, TextIO
 
-import orjson
+import msgspec
 import structlog
 
 from swarm.system.process.screen import Screen
@@ -320,12 +324,21 @@ class _FallbackWriter:
         raise structlog.DropEvent
 
 
-def _as_json(event: Any, **options: Any) -> str:
-    try:
-        line = orjson.dumps(event, default=options.get("default")).decode()
-    except TypeError:  # an integer wider than 64 bits, or a non-string key
-        line = json_module.dumps(event, ensure_ascii=False, **options)
+def _as_json(event: Any, **_: Any) -> str:
+    """Serialize an event. msgspec would reveal the fields that an object keeps out of its ``repr``."""
+    finite = {name: None if _is_not_finite(value) else value for name, value in event.items()}
+    line = json_module.dumps(finite, ensure_ascii=False, separators=(",", ":"), default=_convert_value)
     return line if line.isprintable() else escape_line(line)
+
+
+def _is_not_finite(value: object) -> bool:
+    return isinstance(value, float) and not math.isfinite(value)
+
+
+def _convert_value(value: object) -> object:
+    if isinstance(value, enum.Enum | datetime.date | uuid.UUID):
+        return msgspec.to_builtins(value)
+    return repr(value)
 
 
 def _escape_values(_: Any, __: str, event: MutableMapping[str, Any]) -> MutableMapping[str, Any]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 import io
 import json
 import logging
@@ -164,11 +165,13 @@ def test_library_noise_is_dropped_but_errors_are_kept(stream: io.StringIO) -> No
 
 
 def test_non_json_values_are_logged(stream: io.StringIO) -> None:
-    structlog.get_logger().info("deposited", amount_wei=10**30, directory=Path("/tmp"), ids=frozenset({1}))
+    log = structlog.get_logger().bind(wait_s=float("inf"), day=datetime.date(2024, 7, 1))
+    log.info("deposited", amount_wei=10**30, directory=Path("/tmp"), ids=frozenset({1}))
 
     (line,) = lines(stream)
     assert line["amount_wei"] == 10**30
     assert "/tmp" in line["directory"]
+    assert (line["wait_s"], line["day"]) == (None, "2024-07-01")
 
 
 def test_closed_stream_does_not_raise(stream: io.StringIO) -> None:
