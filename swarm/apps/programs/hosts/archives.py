@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from packaging import tags
-from packaging.requirements import Requirement
+from packaging.markers import Marker
 
 from swarm.apps.functions.distributions import list_installed, normalize_name
 from swarm.apps.functions.runtime import list_project_files
@@ -31,26 +31,19 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-#: What a worker for functions imports.
-WORKER_PACKAGES: Final = (
-    *("ada-url", "anyio", "attrs", "backports-zstd", "base58", "brotli", "cachetools", "certifi", "cffi"),
-    *("charset-normalizer", "click", "cloudpickle", "coincurve", "cryptography", "eth-hash", "h11", "httpcore"),
-    *("httpx", "idna", "ifaddr", "ipfshttpclient", "msgspec", "multiaddr", "netaddr", "orjson", "outcome"),
-    *("packaging", "pathspec", "protego", "psutil", "pycparser", "pycryptodome", "requests", "sniffio"),
-    *("sortedcontainers", "structlog", "trio", "trio-websocket", "typing-extensions", "urllib3", "uv", "varint"),
-    *("w3lib", "wsproto", "frostwork"),
+#: What a worker for functions imports directly. Their own requirements are read from their metadata.
+_WORKER_REQUIREMENTS: Final = (
+    *("ada-url", "attrs", "backports-zstd; python_version < '3.14'", "base58", "btclib-secp256k1", "cachetools"),
+    *("click", "cloudpickle", "cryptography", "eth-hash", "httpx", "ifaddr", "ipfshttpclient", "msgspec", "packaging"),
+    *("pathspec", "psutil", "pycryptodome", "structlog", "trio", "trio-websocket", "typing-extensions", "uv"),
 )
-#: What its peer imports beside those.
-PEER_PACKAGES: Final = (
-    *("aioquic", "async-generator", "blake3", "cbor2", "dnspython", "fastecdsa", "libp2p", "miniupnpc", "mmh3"),
-    *("morphys", "noiseprotocol", "prometheus-client", "protobuf", "py-cid", "py-multibase", "py-multicodec"),
-    *("py-multihash", "pylsqpack", "pynacl", "python-baseconv", "trio-typing", "websockets", "zeroconf"),
+#: What only its peer imports. multiaddr requires some of these, but a worker without a peer does not import them.
+_PEER_REQUIREMENTS: Final = (
+    *("aioquic", "cbor2", "dnspython", "noiseprotocol", "prometheus-client", "protobuf", "py-cid", "py-multibase"),
+    *("py-multicodec", "py-multihash", "pynacl", "trio-typing", "zeroconf"),
 )
-#: Those packages require these, but do not import them in a worker.
-_UNUSED_PACKAGES: Final = (
-    *("grpcio", "importlib-metadata", "lru-dict", "mypy-extensions", "mypy-protobuf", "rpcudp", "six"),
-    "types-requests",
-)
+#: trio-typing requires these, but does not import them.
+_UNUSED_PACKAGES: Final = ("importlib-metadata", "mypy-extensions")
 #: conda-forge builds bubblewrap for glibc 2.17 and later, and it finds its library in any directory.
 _SANDBOX_CHANNEL: Final = "https://conda.anaconda.org/conda-forge/linux-64"
 _SANDBOX_PACKAGES: Final = {
@@ -65,12 +58,6 @@ _LEGACY_PLATFORMS: Final = {5: "manylinux1", 12: "manylinux2010", 17: "manylinux
 _UV_BUILDS: Final = {"armv7l-gnu": "armv7-gnueabihf", "ppc64le-gnu": "powerpc64le-gnu", "riscv64-gnu": "riscv64gc-gnu"}
 #: The processors for which uv can install packages from another machine.
 _UV_MACHINES: Final = ("aarch64", "riscv64", "x86_64")
-#: Python 3.14 has the first built in, and the second has no wheel for it. Its slower replacement needs the others.
-_BEFORE_3_14: Final = ("backports-zstd", "coincurve")
-_FROM_3_14: Final = (
-    *("annotated-types", "cytoolz", "eth-keys", "eth-typing", "eth-utils", "pydantic", "pydantic-core", "toolz"),
-    "typing-inspection",
-)
 _HOST_MARKERS: Final = {"extra": "", "os_name": "posix", "platform_system": "Linux", "sys_platform": "linux"}
 _TOP: Final = "files"
 
@@ -92,6 +79,10 @@ class Platform(NamedTuple):
         if self.glibc is None:
             return f"{self.machine}-unknown-linux-musl"
         return f"{self.machine}-manylinux_2_{max(minor for minor in _UV_GLIBCS if minor <= max(17, self.glibc))}"
+
+    def describe(self) -> str:
+        library = "musl" if self.glibc is None else f"glibc 2.{self.glibc}"
+        return f"{self.machine} with {library}"
 
     def list_markers(self, python: str) -> dict[str, str]:
         """Return the values with which requirements are evaluated there."""
@@ -141,41 +132,48 @@ def describe_python(version: str, platform: Platform) -> Archive:
 
 def describe_worker(python: str, platform: Platform) -> list[Archive]:
     """Return a worker for functions: this project's modules, and the packages that those need."""
-    names = list(WORKER_PACKAGES)
-    if python == "3.14":
-        names = [*(name for name in names if name not in _BEFORE_3_14), *_FROM_3_14]
+    names = list_worker_packages(python, platform)
     return [_describe_project(), _describe_packages(names, "the worker", python, platform)]
 
 
-def describe_peer(python: str, platform: Platform) -> Archive | None:
-    return None if python == "3.14" else _describe_packages(PEER_PACKAGES, "libp2p", python, platform)
+def describe_peer(python: str, platform: Platform) -> Archive:
+    """Return the packages that libp2p needs beside those. libp2p itself is among this project's modules."""
+    return _describe_packages(list_peer_packages(python, platform), "libp2p", python, platform)
+
+
+def list_worker_packages(python: str, platform: Platform) -> list[str]:
+    return _list_required(_WORKER_REQUIREMENTS, platform.list_markers(python), without=_PEER_REQUIREMENTS)
+
+
+def list_peer_packages(python: str, platform: Platform) -> list[str]:
+    without = (*list_worker_packages(python, platform), *_UNUSED_PACKAGES)
+    return _list_required(_PEER_REQUIREMENTS, platform.list_markers(python), without=without)
+
+
+def _list_required(requirements: Sequence[str], markers: dict[str, str], *, without: Sequence[str]) -> list[str]:
+    """Return the names of the packages that a host needs for some requirements, given the installed versions."""
+    installed = list_installed()
+    names: list[str] = []
+    pending = list(requirements)
+    for requirement in pending:
+        name = normalize_name(re.split(r"[^\w.-]", requirement)[0])
+        marker = requirement.partition(";")[2]
+        if name in names or name in without or "extra ==" in marker:  # parsing all extras would delay each connection
+            continue
+        if marker and not Marker(marker).evaluate(markers):
+            continue
+        names.append(name)
+        if name in installed:
+            pending += re.findall(r"(?m)^Requires-Dist: (.*)$", installed[name].read("METADATA").partition("\n\n")[0])
+    return names
 
 
 def _describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
     """Return some of this project's dependencies, in the versions that it has here."""
     installed = list_installed()
-    names = _add_new_requirements(names, platform.list_markers(python))
     versions = {name: installed[name].version for name in names if name in installed}
     write = functools.partial(_pack_packages, names, python, platform)
     return Archive(_name("packages", [names, versions, python, platform.uv_name]), title, write)
-
-
-def _add_new_requirements(names: Sequence[str], markers: dict[str, str]) -> list[str]:
-    """Add what the installed versions of some packages require beyond the lists, which are for the tested versions."""
-    installed = list_installed()
-    known = {*WORKER_PACKAGES, *PEER_PACKAGES, *_UNUSED_PACKAGES, *names}
-    found = list(names)
-    for name in found:
-        metadata = installed[name].read("METADATA").partition("\n\n")[0] if name in installed else ""
-        for text, spelling in re.findall(r"(?m)^Requires-Dist: (([\w.-]+).*)$", metadata):
-            required = normalize_name(spelling)
-            if required in known or "extra ==" in text:  # parsing all of them would delay each connection
-                continue
-            marker = Requirement(text).marker
-            if marker is None or marker.evaluate(markers):
-                known.add(required)
-                found.append(required)
-    return found
 
 
 @functools.cache
@@ -229,7 +227,11 @@ def _pack_packages(names: Sequence[str], python: str, platform: Platform, path: 
         raise HostError(f"uv cannot prepare the worker for its processor, {platform.machine}", hint=hint)
     if requirements:
         options = ("--no-deps", f"--python={sys.executable}", f"--python-version={python}", f"--target={target}")
-        _run_uv(["pip", "install", *requirements, "--no-build", f"--python-platform={platform.uv_name}", *options])
+        _run_uv(
+            ["pip", "install", *requirements, "--no-build", f"--python-platform={platform.uv_name}", *options],
+            purpose=f"prepare a worker for Python {python} on {platform.describe()}",
+            hint="if a package has no wheel for that, use another version of Python, or a newer host",
+        )
     members.update({str(file.relative_to(target)): file for file in target.rglob("*") if file.is_file()})
     _pack(members, path)
 
@@ -243,7 +245,7 @@ def _list_files(distribution: importlib.metadata.Distribution) -> Iterator[tuple
             yield "bin/uv", path
 
 
-def _run_uv(arguments: Sequence[str], *, purpose: str = "prepare the worker", hint: str | None = None) -> None:
+def _run_uv(arguments: Sequence[str], *, purpose: str, hint: str) -> None:
     try:
         Indexes(Path.cwd()).run(arguments, purpose=purpose)
     except ConfigurationError as exc:

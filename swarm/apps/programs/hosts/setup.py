@@ -46,6 +46,7 @@ count "$1" >"$1/{COUNT_FILE}" &&
 rm -rf "$upload" "$part.d"; [ $status = 0 ]"""
 _CHECK_PYTHON: Final = """import _ctypes, _sqlite3, _ssl, importlib.machinery, sys, zlib
 assert importlib.machinery.PathFinder.find_spec("venv")
+if sys.version_info >= (3, 14): import _zstd
 assert sys.implementation.name == "cpython" and "%d.%d" % sys.version_info[:2] + sys.abiflags == sys.argv[1]
 print(sys._base_executable)"""
 _CHECK_SANDBOX: Final = "--unshare-all --unshare-user --disable-userns --ro-bind / / --proc /proc true </dev/null"

@@ -15,23 +15,28 @@ import pytest
 from swarm.apps.functions.distributions import normalize_name
 from swarm.apps.programs.hosts import archives
 from swarm.apps.programs.hosts.workspace import open_workspace
+from swarm.content.environment import OWN_PYTHON
 from swarm.system.downloads.errors import DownloadError
 from swarm.system.downloads.files import download, ensure_cached
 
 #: These packages are optional, and are imported only because this environment has them.
-OPTIONAL = {"greenlet", "setuptools", "task-swarm"}
+OPTIONAL = {"brotli", "chardet", "greenlet", "setuptools", "task-swarm", "websockets"}
+HOST = archives.Platform("x86_64", 36)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("module", "listed"),
+    ("module", "has_peer"),
     [
-        ("swarm.apps.functions.worker.executor", archives.WORKER_PACKAGES),
-        ("swarm.peer.node", archives.WORKER_PACKAGES + archives.PEER_PACKAGES),
+        ("swarm.apps.functions.worker.executor", False),
+        ("swarm.peer.node", True),
     ],
     ids=["worker", "peer"],
 )
-def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
+def test_the_lists_of_packages_have_all_that_is_imported(module, has_peer):
+    listed = archives.list_worker_packages(OWN_PYTHON, HOST)
+    if has_peer:
+        listed += archives.list_peer_packages(OWN_PYTHON, HOST)
     modules = ("httpx", "structlog", "swarm.worker.start", "swarm.ipfs.kubo", module)
     modules += ("swarm.apps.functions.worker.application",)
     program = f"import sys, swarm.system.process.fast_import as f; f.import_lean(*{modules}); print(*sys.modules)"
@@ -45,14 +50,15 @@ def test_the_lists_of_packages_have_all_that_is_imported(module, listed):
 
 def test_a_new_dependency_of_a_later_version_is_sent_too(tmp_path, monkeypatch):
     added = "added>=1; python_version == '3.12' and platform_machine == 'aarch64'"
-    for name, required in {"w3lib-99": [added, "other; extra == 'test'", "six"], "added-1": ["inner"]}.items():
+    host = archives.Platform("aarch64", 36)
+    earlier = archives.list_worker_packages("3.12", host)
+    for name, required in {"click-99": [added, "other; extra == 'test'", "zeroconf"], "added-1": ["inner"]}.items():
         (tmp_path / f"{name}.dist-info").mkdir()
         (tmp_path / f"{name}.dist-info/METADATA").write_text("".join(f"Requires-Dist: {one}\n" for one in required))
     monkeypatch.syspath_prepend(tmp_path)
 
-    _, packages = archives.describe_worker("3.12", archives.Platform("aarch64", 36))
-
-    assert set(packages.write.args[0]) - set(archives.WORKER_PACKAGES) == {"added", "inner"}
+    assert set(archives.list_worker_packages("3.12", host)) - set(earlier) == {"added", "inner"}
+    assert "added" not in archives.list_worker_packages("3.13", host)
 
 
 def test_a_wheel_fits_only_a_host_with_its_processor_and_c_library():
