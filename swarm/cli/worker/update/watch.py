@@ -17,6 +17,7 @@ from swarm.cli.worker.update.failures import Failure, read_failure, save_failure
 from swarm.errors import SwarmError, UnreachableError
 from swarm.protocol.signing import JoinLink
 from swarm.worker.api.connection import Connection
+from swarm.worker.leasing.lease_table import Lease, Stage
 from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.settings import WorkerSettings
 from swarm.worker.upgrade_notice import SignedScript, build_link, fetch_script, is_upgrade
@@ -71,8 +72,7 @@ class UpdateWatch:
             nursery.cancel_scope.cancel()
         self.say(f"Updating to version {self.update.script.version} once the running tasks have finished.")
         machine.throttle.hold("waiting to update")
-        # Without a root, results stay in the journal, and the new version delivers them.
-        await _wait_until(lambda: not machine.leases.working and not (connection.connected and machine.leases))
+        await _wait_until(lambda: all(_can_hand_over(lease, connection) for lease in machine.leases))
 
     async def _report_joining(self, machine: StateMachine) -> None:
         await _wait_until(lambda: _has_joined(machine))
@@ -124,6 +124,14 @@ async def wait_for_trial(connection: Connection, machine: StateMachine, _directo
         await _wait_until(lambda: _has_joined(machine))
         return
     raise UnreachableError(connection.member.url, "it did not respond to this version")
+
+
+def _can_hand_over(lease: Lease, connection: Connection) -> bool:
+    """Return whether a task is left to the new version.
+
+    That resumes a suspended call, which this one no longer would. Without a root, it also delivers the results.
+    """
+    return lease.stage is Stage.SUSPENDED or not (lease.is_working or connection.connected)
 
 
 def _seems_outdated(connection: Connection) -> bool:

@@ -1,16 +1,23 @@
 """The parts of ``--auto-update`` that need no installed worker. See also ``tests/acceptance/test_auto_update.py``."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from swarm.cli.worker.installation import remove_old_versions
 from swarm.cli.worker.program import main
+from swarm.cli.worker.update.watch import UpdateWatch
 from swarm.errors import ConfigurationError
 from swarm.installer.selection import read_selection, restore_selection
 from swarm.ipfs import index_file, small_blocks
 from swarm.system.process.portable import lock_file
+from swarm.wire import Hello
 from swarm.worker.embed import Worker
+from swarm.worker.leasing.concurrency import Concurrency
+from swarm.worker.leasing.lease_table import Lease, Stage
+from swarm.worker.leasing.state_machine import StateMachine
 from swarm.worker.outbox import journal
 from swarm.worker.payments import voucher_store
 from swarm.worker.settings import WorkerSettings
@@ -41,6 +48,30 @@ def test_option_is_refused_unless_the_line_has_installed_the_worker(tmp_path, ca
 def test_embedded_worker_cannot_update_itself():
     with pytest.raises(ConfigurationError, match="cannot update itself"):
         Worker(LINK, settings=WorkerSettings(auto_update=True))
+
+
+@pytest.mark.parametrize(
+    ("stage", "is_connected", "waits"),
+    [
+        (Stage.RUNNING, False, True),
+        (Stage.UPLOADING, True, True),
+        (Stage.UPLOADING, False, False),
+        (Stage.SUSPENDED, True, False),
+        (Stage.SUSPENDED, False, False),
+    ],
+)
+async def test_update_waits_only_for_tasks_that_can_finish(tmp_path, autojump_clock, stage, is_connected, waits):
+    hello = Hello(version="1", kinds={})
+    concurrency = Concurrency(requests=1, processes=1)
+    machine = StateMachine(boot="boot-0001", hello=hello, instance="alice", now=0.0, concurrency=concurrency)
+    machine.leases.add(Lease(task="1", fence=1, acknowledged_at=0, lease_s=60, granted_at=0, stage=stage))
+    update = SimpleNamespace(script=SimpleNamespace(version="99.0.0"))
+    watch = UpdateWatch(settings=WorkerSettings(), say=print, is_replaced=bool, on_joined=bool, update=update)
+
+    with trio.move_on_after(10) as scope:
+        await watch.wait(SimpleNamespace(connected=is_connected), machine, tmp_path)
+
+    assert scope.cancelled_caught == waits
 
 
 @pytest.mark.parametrize("minor", [13, 14])
