@@ -12,6 +12,7 @@ from typing import Annotated, Any, Final, Literal
 import msgspec
 from msgspec import Meta
 
+from swarm.content.call_json import dump_json
 from swarm.content.environment import EnvironmentReport
 from swarm.errors import MalformedInput
 from swarm.wire import (
@@ -248,11 +249,9 @@ def encode_manifest(manifest: Manifest) -> bytes:
     Raises:
         MalformedInput: It exceeds ``MAX_MANIFEST_BYTES`` or cannot be serialized, for example due to deep nesting.
     """
-    import orjson  # programs import this module, and may lack it
-
     try:
-        body = orjson.dumps(msgspec.to_builtins(manifest), option=orjson.OPT_SORT_KEYS)
-    except (orjson.JSONEncodeError, RecursionError) as exc:
+        body = dump_json(msgspec.to_builtins(manifest), sort_keys=True)
+    except (TypeError, ValueError, RecursionError) as exc:
         raise MalformedInput(f"cannot serialize the manifest: {exc}") from exc
     if len(body) > MAX_MANIFEST_BYTES:
         raise MalformedInput(f"a manifest of {len(body)} bytes exceeds the limit of {MAX_MANIFEST_BYTES}")

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import subprocess
 import textwrap
 
 import pytest
@@ -10,7 +11,7 @@ from harness.lab_hosts import open_lab
 from harness.lab_hosts.scenarios import check_bare_hosts
 from harness.lab_hosts.slurm_scenarios import check_batch_script
 from harness.package_index import write_files
-from harness.scene import until
+from harness.scene import PROJECT, until
 
 pytestmark = pytest.mark.slow
 
@@ -122,6 +123,18 @@ def test_calls_run_in_place_and_repeat_only_if_their_input_has_changed(caller):
     assert "Reused the results of 4 of 4 calls" in unchanged.stderr
     assert caller.take_files()["03.txt"] == b"NEW"
     assert not list(caller.directory.parent.glob("config/*"))  # the user is not logged in
+
+
+@pytest.mark.other_python
+def test_a_program_on_another_python_gets_a_worker_for_its_version(caller):
+    prefix = subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip()
+    version = subprocess.check_output([f"{prefix}/bin/python", "-V"], text=True).split()[1]
+    source = "import multiprocessing, platform; print(multiprocessing.Pool().apply(platform.python_version))"
+
+    done = caller.run_swarm("--on", HERE, "--no-local", "-c", source, PATH=f"{prefix}/bin:/usr/bin:/bin")
+
+    assert done.stdout == f"{version}\n", done.stderr
+    assert f"1 call ran on '{HERE}'." in done.stderr
 
 
 def test_in_place_the_supervisors_record_decides_which_calls_repeat(caller, tmp_path):
