@@ -13,6 +13,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -106,10 +107,10 @@ def install_metadata(home: Path, version: str) -> None:
     write_files(home / f"venv/lib/python{OWN_PYTHON}/site-packages", files)
 
 
-def record(code: Path, directory: Path) -> None:
+def record(code: Path, directory: Path, places: Sequence[str] = ()) -> None:
     """Fill ``directory`` by running the release in ``code``."""
     version = (code / "pyproject.toml").read_text().partition('\nversion = "')[2].partition('"')[0]
-    for place in _FEWER_PLACES.get(version, _ARGUMENTS):
+    for place in places or _FEWER_PLACES.get(version, _ARGUMENTS):
         interrupt(code, version, directory / place)
     for pattern in _OMITTED:
         for path in list(directory.glob(pattern)):
@@ -118,6 +119,10 @@ def record(code: Path, directory: Path) -> None:
             else:
                 path.unlink()
     delete_machine_files(directory)
+
+
+def record_remote(code: Path, directory: Path) -> None:
+    record(code, directory, ["remote"])
 
 
 def interrupt(code: Path, version: str, home: Path) -> None:
