@@ -136,9 +136,11 @@ def test_each_version_works_in_the_sandbox_and_is_kept_across_a_restart(lab, ver
 
 @pytest.mark.other_python
 def test_an_altered_python_is_rejected_and_the_program_is_told_which_version_works(scene, caller):
+    prefix = subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip()
+    version = prefix.rpartition("-")[2]
     cache = scene.directory / "cache/task-swarm/for-hosts"
     cache.mkdir(parents=True)
-    (cache / f"python-{list_local_builds()['3.14'].sha256}.tar.gz").write_bytes(gzip.compress(bytes(1024)))
+    (cache / f"python-{list_local_builds()[version].sha256}.tar.gz").write_bytes(gzip.compress(bytes(1024)))
     root = scene.root("--p2p", "off", env={"XDG_CACHE_HOME": str(cache.parents[1])})
     run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).check_returncode()
     (scene.directory / "bin").mkdir()
@@ -150,7 +152,6 @@ def test_an_altered_python_is_rejected_and_the_program_is_told_which_version_wor
         return [one for one in PYTHONS if client.kind_support(CODE_KIND, labels=[PYTHON_LABEL_PREFIX + one]).workers]
 
     until(lambda: list_offered() == list(PYTHONS), "the worker to offer every version")
-    prefix = subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip()
     login = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key, "PATH": f"{prefix}/bin:/usr/bin:/bin"}
     source = "import multiprocessing; print(multiprocessing.Pool().map(abs, range(100)))"
     done = caller.run_swarm("--no-local", "-c", source, **login)
@@ -159,4 +160,4 @@ def test_an_altered_python_is_rejected_and_the_program_is_told_which_version_wor
     assert f"The workers have Python {OWN_PYTHON}. Run your program with that version." in done.stderr
     assert list_offered() == [OWN_PYTHON]
     assert "altered or damaged" in worker.process.tail()
-    assert not list(worker.data.glob("inputs/work-python-3.14/*"))
+    assert not list(worker.data.glob(f"inputs/work-python-{version}/*"))
