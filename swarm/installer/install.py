@@ -161,12 +161,24 @@ def _hash_dependencies(wheel: Path) -> bytes:
 
 
 def _copy_packages(wheel: Path, source: Path, target: Path) -> None:
-    """Combine a wheel with another version's dependencies. With links, damage to one version would reach both."""
+    """Combine a wheel with another version's dependencies. With links, damage to one version would reach both.
+
+    Unchanged modules keep their times, so that their bytecode stays valid.
+    """
     shutil.copytree(source, target)
-    for directory in [target / "swarm", target / "swarm_bundled", *target.glob("task_swarm-*.dist-info")]:
+    for directory in list(target.glob("task_swarm-*.dist-info")):
         shutil.rmtree(directory)
     with zipfile.ZipFile(wheel) as archive:
-        archive.extractall(target)
+        missing = set(archive.namelist())
+        for path in [*target.glob("swarm/**/*"), *target.glob("swarm_bundled/**/*")]:
+            name = path.relative_to(target).as_posix()
+            if name in missing and path.is_file() and path.read_bytes() == archive.read(name):
+                missing.remove(name)
+            elif path.is_file() and path.suffix != ".pyc":
+                path.unlink()
+                for bytecode in path.parent.glob(f"__pycache__/{path.stem}.*"):
+                    bytecode.unlink()
+        archive.extractall(target, missing)
     _remove_unused(target)
 
 
