@@ -20,7 +20,7 @@ from packaging import tags
 from packaging.markers import Marker
 
 from swarm.apps.functions.distributions import list_installed, normalize_name
-from swarm.apps.functions.runtime import list_project_files
+from swarm.apps.functions.runtime import list_project_files, locate_module
 from swarm.apps.programs.hosts.shell import HostError
 from swarm.errors import ConfigurationError
 from swarm.system.downloads.files import download, ensure_cached
@@ -137,8 +137,9 @@ def describe_worker(python: str, platform: Platform) -> list[Archive]:
 
 
 def describe_peer(python: str, platform: Platform) -> Archive:
-    """Return the packages that libp2p needs beside those. libp2p itself is among this project's modules."""
-    return _describe_packages(list_peer_packages(python, platform), "libp2p", python, platform)
+    """Return the bundled libp2p, and the packages that it needs beside those of the worker."""
+    bundle = locate_module("swarm_bundled")
+    return _describe_packages(list_peer_packages(python, platform), "libp2p", python, platform, bundles=[bundle])
 
 
 def list_worker_packages(python: str, platform: Platform) -> list[str]:
@@ -168,12 +169,15 @@ def _list_required(requirements: Sequence[str], markers: dict[str, str], *, with
     return names
 
 
-def _describe_packages(names: Sequence[str], title: str, python: str, platform: Platform) -> Archive:
-    """Return some of this project's dependencies, in the versions that it has here."""
+def _describe_packages(
+    names: Sequence[str], title: str, python: str, platform: Platform, *, bundles: Sequence[Path] = ()
+) -> Archive:
+    """Return some of this project's dependencies in the versions that it has here, with any bundled packages."""
     installed = list_installed()
     versions = {name: installed[name].version for name in names if name in installed}
-    write = functools.partial(_pack_packages, names, python, platform)
-    return Archive(_name("packages", [names, versions, python, platform.uv_name]), title, write)
+    write = functools.partial(_pack_packages, names, bundles, python, platform)
+    stamps = [(bundle / "__init__.py").stat().st_ctime_ns for bundle in bundles]
+    return Archive(_name("packages", [names, versions, stamps, python, platform.uv_name]), title, write)
 
 
 @functools.cache
@@ -205,10 +209,13 @@ def _download_python(version: str, platform: Platform, path: Path) -> None:
         archive.add(installation, _TOP)
 
 
-def _pack_packages(names: Sequence[str], python: str, platform: Platform, path: Path) -> None:
+def _pack_packages(names: Sequence[str], bundles: Sequence[Path], python: str, platform: Platform, path: Path) -> None:
     """Copy the installed packages that work on the host, and have uv install the others for it."""
     supported = platform.list_tags(python)
     members: dict[str, Path] = {}
+    for bundle in bundles:
+        files = (file for file in bundle.rglob("*") if file.is_file() and file.suffix != ".pyc")
+        members.update({str(file.relative_to(bundle.parent)): file for file in files})
     requirements = []
     for name in names:
         distribution = list_installed().get(name)
