@@ -14,6 +14,7 @@ from rendezvous.api.public_page import render_about
 from rendezvous.api.spec.docs_page import page
 from rendezvous.api.wheel import Wheel, load_wheel
 from swarm.installer.line import Shell
+from swarm.installer.python import WORKER_PYTHON
 from swarm.protocol.signing import JoinLink, format_join_link
 from swarm.system.text import shell
 
@@ -170,7 +171,7 @@ def _format_install_command(charter: RootIdentity, wheel: Wheel) -> str:
     if charter.self_certified:  # uv cannot verify the certificate
         arguments += ["--allow-insecure-host", url]
     arguments.append(f"{url}/wheels/{wheel.name}#sha256={wheel.sha256}")
-    create = f"uv venv --allow-existing --python 3.14 {_ENVIRONMENT}"
+    create = f"uv venv --allow-existing --python {WORKER_PYTHON} {_ENVIRONMENT}"
     return f"{create} &&\n{_ACTIVATE} &&\nuv pip install {shlex.join(arguments)}"
 
 
