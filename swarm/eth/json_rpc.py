@@ -13,8 +13,6 @@ from contextlib import contextmanager
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-import msgspec
-
 from swarm.errors import RpcError, RpcUnreachable
 from swarm.model import Wei
 from swarm.system.text.terminal import escape_line
@@ -83,9 +81,11 @@ def decode_body(raw: bytes, *, status: int) -> Any:
     Raises:
         InvalidResponse: The body is not JSON.
     """
+    import orjson  # the workers of --on lack it; unlike msgspec, it has its own limit on nesting
+
     try:
-        return msgspec.json.decode(raw)
-    except (ValueError, RecursionError) as exc:
+        return orjson.loads(raw)
+    except orjson.JSONDecodeError as exc:
         raise InvalidResponse(f"HTTP {status} with a non-JSON body") from exc
 
 
