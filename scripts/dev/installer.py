@@ -314,6 +314,15 @@ def set_environment_aside() -> None:
     report(f"the earlier environment is now {old}; install any packages of your own again, then delete it")
 
 
+def copy_libp2p_for_mypy() -> None:
+    """Install the bundled libp2p as its own stubs, because mypy cannot find it where it is."""
+    for bundle in VENV.glob("lib/python3*/site-packages/swarm_bundled"):
+        stubs = bundle.with_name("libp2p-stubs")
+        shutil.rmtree(stubs, ignore_errors=True)
+        shutil.copytree(bundle / "libp2p", stubs)
+        (stubs / "__init__.py").rename(stubs / "__init__.pyi")
+
+
 def create_environment(lock: str) -> None:
     base, python, log = choose_python(), VENV / "bin/python", VENV / "pip.log"
     (VENV / STAMP).unlink(missing_ok=True)
@@ -334,9 +343,8 @@ def create_environment(lock: str) -> None:
         install_packages("--no-build-isolation", *FROM_LOCK, f"locks/{lock}.txt")
     with step("the project"):
         install_packages("--no-build-isolation", "--no-deps", "--force-reinstall", "-e", ".")
-    for packages in VENV.glob("lib/python3*/site-packages"):
-        if not (stubs := packages / "libp2p-stubs").is_symlink():
-            stubs.symlink_to("swarm_bundled/libp2p")  # for mypy
+    if lock == "dev":
+        copy_libp2p_for_mypy()
     try:
         run(python, "-m", "compileall", "-q", "swarm", "rendezvous", log=log)
     except InstallError:

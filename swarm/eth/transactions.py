@@ -21,7 +21,7 @@ class SignedTransaction:
 
 def sign_transaction(private_key: bytes, fields: Mapping[str, Any]) -> SignedTransaction:
     """Sign an EIP-1559 transaction: ``chainId nonce to data value gas maxFeePerGas maxPriorityFeePerGas``."""
-    from eth_account.typed_transactions import TypedTransaction
+    from eth_account.typed_transactions.typed_transaction import TypedTransaction
 
     signature = secp256k1.sign(private_key, TypedTransaction.from_dict(dict(fields)).hash())
     r, s = int.from_bytes(signature[:WORD_BYTES]), int.from_bytes(signature[WORD_BYTES:-1])

@@ -23,7 +23,7 @@ class SystemTrustAdapter(HTTPAdapter):
 
     def cert_verify(self, conn: Any, url: Any, verify: Any, cert: Any) -> None:
         """Configure the connection pool before each request."""
-        super().cert_verify(conn, url, verify, cert)  # type: ignore[no-untyped-call]
+        super().cert_verify(conn, url, verify, cert)
         conn.conn_kw["ssl_context"] = self._context
 
 
