@@ -32,7 +32,8 @@ def find_runtime(python: str) -> str:
     """Return an interpreter's runtime directory. It is remembered until that or this project's environment changes."""
     executable = os.stat(_find_executable(python))
     name = f"{executable.st_ino}-{os.stat(sys.prefix).st_ino}.json"
-    file = os.path.join(locate_xdg_home("cache"), "task-swarm", "runtimes", name)
+    runtimes = os.path.join(locate_xdg_home("cache"), "task-swarm", "runtimes")
+    file = os.path.join(runtimes, name)
     # Installing a package changes the time of its directory. The command's own directory has none, and a run
     # on hosts in place creates a file there, to find out whether they can change it.
     entries = sys.path if sys.flags.safe_path else sys.path[1:]
@@ -41,16 +42,16 @@ def find_runtime(python: str) -> str:
     builder = os.path.join(os.path.dirname(__file__), "runtime.py")
     key = [executable.st_dev, executable.st_ctime_ns, builder, os.stat(builder).st_mtime_ns, *stamps]
     with contextlib.suppress(OSError, ValueError), open(file, "rb") as reader:
-        known_key, directory = json.load(reader)
-        if known_key == key and os.path.isdir(directory):
-            return str(directory)
+        known_key, known_name = json.load(reader)
+        if known_key == key and os.path.isdir(directory := os.path.join(runtimes, known_name)):
+            return directory
 
     from swarm.apps.programs.launcher.runtime import prepare_runtime
 
-    directory = str(prepare_runtime(python))
+    prepared = prepare_runtime(python)
     with contextlib.suppress(OSError), open(file, "w", encoding="ascii") as writer:
-        json.dump([key, directory], writer)  # a partly written file is invalid, and will be replaced
-    return directory
+        json.dump([key, prepared.name], writer)  # a partly written file is invalid, and will be replaced
+    return str(prepared)
 
 
 def _find_executable(python: str) -> str:
