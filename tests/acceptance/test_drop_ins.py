@@ -12,10 +12,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from harness.caller import PROGRAMS, SWARM
+from harness.caller import PROGRAMS, SWARM, read_first_version
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, until
+from scripts.dev.installer import OTHER_PYTHON
 from swarm.content.call_reports import decode_report
 from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
@@ -59,6 +60,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         ("alarm", True),
         ("chunk_arguments", True),
         ("cleared_global", True),
+        ("deferred_annotations", True),
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
@@ -78,7 +80,13 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
     ],
 )
 def test_a_part_of_the_differential_suite(caller, lab, tmp_path, name, runs_on_workers):
-    directory = shutil.copytree(PROGRAMS / "same_result", tmp_path / "programs")
+    if read_first_version(PROGRAMS / f"same_result/{name}.py") > sys.version_info:
+        pytest.skip("it needs a later version of Python")
+    compare_with_python(caller, tmp_path, name, runs_on_workers=runs_on_workers)
+
+
+def compare_with_python(caller, tmp_path, name, *, runs_on_workers=True):
+    directory = shutil.copytree(PROGRAMS / "same_result", tmp_path / name)
     (directory / "_pace.py").write_text("ITEMS = range(0, 40, 5)\ndef pause(): pass")
     program = directory / f"{name}.py"
     expected = caller.run_copy(program, None)
@@ -426,7 +434,7 @@ def test_results_are_unpickled_only_from_trusted_workers(caller, lab):
 
 
 @pytest.mark.other_python
-def test_calls_need_the_same_version_of_python(caller, lab):
+def test_calls_need_the_same_version_of_python(caller, lab, tmp_path):
     prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
     for wheel in prefix.glob("wheels/*.whl"):
         lab.index.add_wheel(wheel)
@@ -434,15 +442,21 @@ def test_calls_need_the_same_version_of_python(caller, lab):
     assert "The workers have Python 3." in caller.run_swarm("state.py", PATH=path).stderr
 
     worker = lab.start_worker("hopeful", "--accept-code", "--max-disk", "10MB", UV_PYTHON_DOWNLOADS="automatic")
-    until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
+    until(lambda: caller.client.kind_support("fn.code", labels=[f"python:{OTHER_PYTHON}"]).workers, "the worker")
     messages, functions = caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))", PATH=path)
-    assert ("no worker can get Python 3.14" in messages, functions) == (True, set()), messages
+    assert (f"no worker can get Python {OTHER_PYTHON}" in messages, functions) == (True, set()), messages
     worker.process.stop()
 
     worker = lab.start_worker("modern", "--accept-code", PATH=path)
-    until(lambda: caller.client.kind_support("fn.code", labels=["python:3.14"]).workers, "the worker")
+    until(lambda: caller.client.kind_support("fn.code", labels=[f"python:{OTHER_PYTHON}"]).workers, "the worker")
     messages, functions = caller.compare("state.py", PATH=path)
     assert "state.describe" in functions, messages
+
+    caller.activate(prefix)
+    for name in ("frozen_dicts", "lazy_imports", "sentinels", "template_strings"):
+        compare_with_python(caller, tmp_path, name)
+    done = caller.run_swarm("newest_pool.py")
+    assert done.stdout == "(3, 15) True frozendict({'size': 2}) (2, 1e+16) 1/2\n", done.stderr
     worker.process.stop()
 
 

@@ -37,13 +37,13 @@ def report(number):
 
 
 logging.basicConfig(stream=sys.stdout)
-with ProcessPoolExecutor(1) as executor:
+with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as executor:
     futures = [executor.submit(report, number) for number in range(100)]
     print([future.exception() or future.result() for future in futures], flush=True)
     print(list(executor.map(reuse, range(50))))
     for chunksize in (1, 20):
         print(list(executor.map(functools.partial(append, []), range(50), chunksize=chunksize)), flush=True)
-with multiprocessing.Pool() as pool:
+with multiprocessing.get_context("fork").Pool() as pool:
     graph = Graph(2000)
     print(pool.map(graph.find, graph.nodes[:50]), pool.starmap(Graph.find, [(graph, one) for one in graph.nodes[:50]]))
     print(list(pool.imap(abs, range(5000))) == pool.map(abs, range(5000)))

@@ -21,4 +21,4 @@ def run(_):
 
 
 signal.signal(signal.SIGALRM, expire)
-print(set(multiprocessing.Pool(2).map(run, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

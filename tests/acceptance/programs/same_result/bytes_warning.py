@@ -14,4 +14,4 @@ def run(_):
         return "refused"
 
 
-print(set(multiprocessing.Pool(2).map(run, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

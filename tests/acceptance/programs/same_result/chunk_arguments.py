@@ -31,7 +31,7 @@ def change_late(seen, item):
     return sum(seen["items"])
 
 
-with multiprocessing.Pool(3) as pool:
+with multiprocessing.get_context("fork").Pool(3) as pool:
     items = [*ITEMS, *ITEMS]
     first, second, generator = [], [], random.Random(1)
     print(pool.starmap(add, [(one, first) for one in items]))

@@ -19,7 +19,7 @@ def number(finder, _item):
     return finder.find()
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     finder = Finder()
     items = [*ITEMS, *ITEMS]
     print(pool.map(functools.partial(number, finder), items), pool.starmap(number, [(finder, one) for one in items]))

@@ -37,7 +37,7 @@ DATA = list(range(10))
 FACTOR = 3
 STEPS = {"scale": lambda number: FACTOR * number}
 GAS = Gas()
-pool = multiprocessing.Pool(2, start, [GAS])
+pool = multiprocessing.get_context("fork").Pool(2, start, [GAS])
 DATA.clear()
 Gas.units.append("Pa")
 print(pool.map(total, ITEMS), pool.map(describe, ITEMS), GAS.handle)

@@ -13,4 +13,4 @@ def run(x):
     return library.abs(-x)
 
 
-print(sum(multiprocessing.Pool(2).map(run, ITEMS)))
+print(sum(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

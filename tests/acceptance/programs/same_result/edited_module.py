@@ -12,7 +12,7 @@ for name in ("early", "late"):
 import early  # noqa: E402
 import late  # noqa: E402
 
-print(sum(multiprocessing.Pool(2).map(late.run, ITEMS)))
+print(sum(multiprocessing.get_context("fork").Pool(2).map(late.run, ITEMS)))
 for module in (late, early):
     pathlib.Path(module.__file__).write_text(SOURCE.format(300))
-    print(sum(multiprocessing.Pool(2).map(module.run, ITEMS)))
+    print(sum(multiprocessing.get_context("fork").Pool(2).map(module.run, ITEMS)))

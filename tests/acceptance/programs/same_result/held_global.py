@@ -13,4 +13,4 @@ def run(x):
 
 _config.PARAMS["k"] = 9
 _config.shift.__wrapped__.__defaults__ = (5,)
-print(sum(multiprocessing.Pool(2).map(run, ITEMS)))
+print(sum(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

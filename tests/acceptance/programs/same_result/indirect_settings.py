@@ -37,4 +37,4 @@ table = vars(html.entities).get("name2codepoint")
 table["amp"] = 43
 ET.register_namespace("lab", "urn:lab")
 signal.signal(signal.SIGUSR1, interrupt)
-print(set(multiprocessing.Pool(2).map(run, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

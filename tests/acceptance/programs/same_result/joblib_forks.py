@@ -1,11 +1,13 @@
 """The processes of joblib's backend "multiprocessing" are forks, and start no processes of their own."""
 
 import calendar
+import multiprocessing
 import warnings
 
 import joblib
 from _pace import ITEMS, pause
 
+multiprocessing.set_start_method("fork")
 calendar.setfirstweekday(6)
 
 

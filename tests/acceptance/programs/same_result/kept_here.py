@@ -85,14 +85,14 @@ mimetypes.add_type("text/x-lab", ".lab")
 csv.register_dialect("pipes", delimiter="|")
 ForkingPickler.register(Reading, lambda _: (Reading, ("the reducer",)))
 for function in (guess_type, split, encode, measure, convert):
-    with multiprocessing.Pool(2) as pool:
+    with multiprocessing.get_context("fork").Pool(2) as pool:
         print(set(pool.map(function, ITEMS)))
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(set(pool.map(read_source, [Reading() for _ in ITEMS])))
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     print([pool.apply(operator.call, (count, item)) for item in ITEMS])
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     print([pool.apply(push, (item,)) for item in ITEMS])
-with multiprocessing.Pool(2, maxtasksperchild=1) as pool:
+with multiprocessing.get_context("fork").Pool(2, maxtasksperchild=1) as pool:
     STATE.append(0)
     print(pool.map(count, ITEMS, chunksize=1)[-1])

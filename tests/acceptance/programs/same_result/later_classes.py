@@ -20,7 +20,7 @@ def has_format(_):
     return Kind.A in FORMATS
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(set(pool.map(name, ITEMS)), set(pool.map(has_format, ITEMS)))
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(set(pool.map(has_format, ITEMS)))

@@ -12,6 +12,6 @@ def run(_):
 
 
 scipy.constants.g = 1.62
-pool = multiprocessing.Pool(2)
+pool = multiprocessing.get_context("fork").Pool(2)
 scipy.constants.g = 3.71
 print(set(pool.map(run, ITEMS)))

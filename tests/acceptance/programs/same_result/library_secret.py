@@ -12,4 +12,4 @@ def run(_):
 
 
 ftplib.FTP.password = "hunter2"
-print(set(multiprocessing.Pool(2).map(run, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

@@ -15,4 +15,4 @@ def run(_):
 csv.excel.delimiter = ";"
 calendar.setfirstweekday(6)
 csv.field_size_limit(10**8)
-print(set(multiprocessing.Pool(2).map(run, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

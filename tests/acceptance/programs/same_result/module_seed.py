@@ -5,4 +5,4 @@ import multiprocessing
 from _pace import ITEMS
 from _seeded import trial
 
-print(len(set(multiprocessing.Pool(2).map(trial, ITEMS, 1))))
+print(len(set(multiprocessing.get_context("fork").Pool(2).map(trial, ITEMS, 1))))

@@ -32,14 +32,14 @@ def draw(_):
     return random.random()
 
 
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     print([pool.apply(increment) for _ in range(12)])
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     print([pool.apply(remember, (x,)) for x in range(12)])
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     pool.apply(set_up, (10,))
     print(pool.map(scale, [1, 2]))
-with multiprocessing.Pool(1, random.seed, (0,)) as pool:
+with multiprocessing.get_context("fork").Pool(1, random.seed, (0,)) as pool:
     print([pool.apply(draw, (x,)) for x in range(20)])
-with multiprocessing.Pool(1) as pool:
+with multiprocessing.get_context("fork").Pool(1) as pool:
     print(pool.map(scale, [1, 2]))

@@ -13,5 +13,5 @@ def parse(number):
     return json.loads(f"{number}.10")
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(pool.map(parse, ITEMS))

@@ -12,4 +12,4 @@ def run(x):
     return check(x)
 
 
-print(sum(multiprocessing.Pool(2).map(run, ITEMS)))
+print(sum(multiprocessing.get_context("fork").Pool(2).map(run, ITEMS)))

@@ -54,7 +54,7 @@ np.seterr(divide="call")
 np.seterrcall(reject)
 pd.options.display.float_format = lambda value: f"{value:.1f}"
 for function in (show, fill):
-    with multiprocessing.Pool(2) as pool:
+    with multiprocessing.get_context("fork").Pool(2) as pool:
         print(set(pool.map(function, ITEMS)))
 
 
@@ -64,4 +64,4 @@ class Geography:
         self.table = table
 
 
-print(set(multiprocessing.Pool(2).map(has_accessor, ITEMS)))
+print(set(multiprocessing.get_context("fork").Pool(2).map(has_accessor, ITEMS)))

@@ -11,5 +11,5 @@ def parse(number):
     return next(csv.reader([f"{number};2,5"], dialect="logger"))
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(pool.map(parse, ITEMS))

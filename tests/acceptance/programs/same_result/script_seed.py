@@ -15,4 +15,4 @@ def trial(_):
     return database.execute("select 0").fetchone()[0] + random.random()
 
 
-print(len(set(multiprocessing.Pool(2).map(trial, ITEMS, 1))))
+print(len(set(multiprocessing.get_context("fork").Pool(2).map(trial, ITEMS, 1))))

@@ -19,6 +19,6 @@ def scale(x):
     return x * factor
 
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     pool.map(set_up, [100, 100], 1)
     print(sum(pool.map(scale, ITEMS)))
