@@ -80,7 +80,7 @@ def run(bag: Bag, kind=Metres) -> Metres:
         (isinstance(bag, collections.abc.Sequence), isinstance(bag, _shapes.Shape)),
         (weigh(bag), _shapes.describe(bag)),
     ]
-    return repr(found)
+    return repr(found).replace("__mp_main__", "__main__")
 
 
 if __name__ == "__main__":

@@ -36,4 +36,4 @@ def run(shape):
 
 if __name__ == "__main__":
     Circle.radius = 2
-    print(set(multiprocessing.Pool(2).map(run, [Circle() for _ in ITEMS])))
+    print(set(multiprocessing.get_context("fork").Pool(2).map(run, [Circle() for _ in ITEMS])))
