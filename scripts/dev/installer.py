@@ -250,6 +250,29 @@ def install_other_python() -> Path:
     return wheels.parent
 
 
+def install_other_environment() -> Path:
+    """Create an environment in which the tests of the drop-ins run on ``OTHER_PYTHON``, and return its directory."""
+    directory = VENV / f"python-{OTHER_PYTHON}"
+
+    def install() -> None:
+        log = Path(f"{directory}.log")
+        use_index_of_pip(VENV / "bin/python")
+        run(install_python(OTHER_PYTHON), "-I", "-m", "venv", "--clear", "--without-pip", directory, log=log)
+        pip = (VENV / "bin/uv", "pip", "install", "--python", directory, "--no-deps")
+        excluded = directory / "excluded.txt"
+        excluded.write_text("ckzg\nlru-dict\norjson\n")  # uv would compile them
+        with step(f"the packages of locks/dev.txt for Python {OTHER_PYTHON}"):
+            run(*pip, "--excludes", excluded, "-r", "locks/dev.txt", "-e", ".", log=log)
+            # Only the harness needs it. Its wheel asks for glibc 2.39, but also loads with Debian 12's.
+            platform = f"--python-platform={os.uname().machine}-manylinux_2_39"
+            run(*pip, "--no-build", platform, f"orjson=={read_pin('dev', 'orjson')}", log=log)
+        (directory / STAMP).write_text(describe_environment("dev"))
+
+    install_environment("dev")
+    ensure(directory, lambda: read_text(directory / STAMP) == describe_environment("dev"), install)
+    return directory
+
+
 def install_emulated_python(name: str) -> Path:
     """Install Python for another platform with a worker's packages, and return its prefix."""
     platform, target, binary, packages = EMULATED[name]
@@ -388,6 +411,7 @@ COMMANDS: dict[str, Callable[..., Path | None]] = {
     "emulator": install_emulated_python,
     "environment": install_environment,
     "hardhat": install_hardhat,
+    "other_environment": install_other_environment,
     "other_python": install_other_python,
     "program": install_program,
     "python": install_python,

@@ -50,6 +50,10 @@ CI_CHECKS: Final = {
         " tests/upgrade/test_stored_drop_ins.py tests/acceptance/test_supplied_python.py"
         "::test_one_line_gives_a_sandboxed_worker_that_runs_a_paid_call_on_another_python"
     ),
+    "drop-ins on Python 3.15": (
+        "scripts/dev/newest_python -q -m 'not long and not exhaustive' tests/swarm/content tests/swarm/apps/programs"
+        " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
+    ),
     "8 simulated swarms": "scripts/checks/simulate 8 --jobs 1",
 }
 RELEASE_CHECKS: Final = {

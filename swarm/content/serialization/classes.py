@@ -45,7 +45,7 @@ def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> 
     classes: dict[str, type] = {}
     if with_module:
         values = list(namespace.values())
-        roots += [value for value in values if is_rebuildable(value) or type(value) in SENTINELS]
+        roots += filter(_needs_key, values)
         classes = {_name_class(kind, namespace): kind for kind in values if _is_own_plain_class(kind, namespace)}
     pending = [(root, namespace) for root in reversed(roots)]
     seen: dict[tuple[object, int], object] = {}  # its values keep the IDs from being reused
@@ -55,7 +55,7 @@ def find_classes(function: Callable[..., Any], *, with_module: bool = False) -> 
         if identity in seen:
             continue
         seen[identity] = annotation
-        if is_rebuildable(annotation) or type(annotation) in SENTINELS:
+        if _needs_key(annotation):
             classes.setdefault(_name_class(annotation, namespace), annotation)
         pending += _list_references(annotation, scope, namespace)
     return classes
@@ -68,6 +68,11 @@ def is_rebuildable(kind: object) -> typing.TypeGuard[type]:
     kind = typing.cast(type, kind)
     is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_fields")
     return is_named_tuple or issubclass(kind, enum.Enum) or dataclasses.is_dataclass(kind)
+
+
+def _needs_key(value: object) -> typing.TypeGuard[type]:
+    """Return whether records name an object. A sentinel stands in for its own class."""
+    return is_rebuildable(value) or type(value) in SENTINELS
 
 
 def _is_own_plain_class(kind: Any, namespace: _Namespace) -> bool:

@@ -128,7 +128,7 @@ def _list_children(value: Any) -> Iterable[Any]:
     kind = type(value)
     if kind not in _CONTAINERS and not issubclass(kind, OrderedCopy):
         return value.flat if _is_array(value) and value.dtype.kind == "O" else ()
-    if isinstance(value, (dict, *FROZEN_DICTS)):
+    if issubclass(kind, (dict, *FROZEN_DICTS)):
         return chain(value, value.values())
     if kind in INTERPOLATIONS:
         return [value.value]

@@ -16,6 +16,7 @@ BIN = Path(sys.executable).parent
 #: With a root that never answers, the own lane runs all calls.
 LOGIN = {"SWARM_URL": "http://127.0.0.1:9", "SWARM_KEY": "none"}
 NO_POOL = "used no pool"
+NEEDS_DILL = pytest.mark.skipif(sys.version_info >= (3, 15), reason="dill cannot pickle its functions yet")
 MULTIPROCESS = """
     import multiprocess, time
 
@@ -70,7 +71,8 @@ def run(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("source", "library"), [(MULTIPROCESS, "multiprocess"), (LOKY, "joblib")], ids=["dill", "loky"]
+    ("source", "library"),
+    [pytest.param(MULTIPROCESS, "multiprocess", marks=NEEDS_DILL, id="dill"), pytest.param(LOKY, "joblib", id="loky")],
 )
 def test_a_pool_is_replaced_and_keeps_its_rules(run, source, library):
     (*expected, module), messages = run(source, "--local")
