@@ -34,6 +34,8 @@ PROGRAMS = Path(__file__).parents[1] / "tests/acceptance/programs"
 SITE = f"lib/python{OWN_PYTHON}/site-packages"
 #: The standard input of every run.
 TYPED = "typed\n"
+#: Unlike ``set_start_method``, this leaves the program its own choice.
+FORK_BY_DEFAULT = "import multiprocessing as m; m.context._default_context._default_context = m.get_context('fork')\n"
 
 Done = subprocess.CompletedProcess[str]
 
@@ -228,8 +230,13 @@ class Caller:
 
 
 def create_environment(directory: Path, *packages: str) -> Path:
-    """Create a virtual environment with copies of some installed packages, and return its ``site-packages``."""
+    """Create a virtual environment with copies of some installed packages, and return its ``site-packages``.
+
+    Its pools fork by default, as they do before Python 3.14, so programs need no main guard. Tests of the other start
+    methods name those.
+    """
     venv.create(directory, symlinks=True)
+    (directory / SITE / "fork_by_default.pth").write_text(FORK_BY_DEFAULT)
     for distribution in map(importlib.metadata.distribution, packages):
         for top in {file.parts[0] for file in distribution.files} - {".."}:
             source = distribution.locate_file(top)

@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from harness.caller import PROGRAMS, SWARM, read_first_version
+from harness.caller import PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, until
@@ -60,7 +60,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         ("alarm", True),
         ("chunk_arguments", True),
         ("cleared_global", True),
-        ("deferred_annotations", True),
+        pytest.param("deferred_annotations", True, marks=pytest.mark.skipif(sys.version_info < (3, 14), reason="3.14")),
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
@@ -80,8 +80,6 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
     ],
 )
 def test_a_part_of_the_differential_suite(caller, lab, tmp_path, name, runs_on_workers):
-    if read_first_version(PROGRAMS / f"same_result/{name}.py") > sys.version_info:
-        pytest.skip("it needs a later version of Python")
     compare_with_python(caller, tmp_path, name, runs_on_workers=runs_on_workers)
 
 
@@ -453,7 +451,7 @@ def test_calls_need_the_same_version_of_python(caller, lab, tmp_path):
     assert "state.describe" in functions, messages
 
     caller.activate(prefix)
-    for name in ("frozen_dicts", "lazy_imports", "sentinels", "template_strings"):
+    for name in ("deferred_annotations", "frozen_dicts", "lazy_imports", "sentinels", "template_strings"):
         compare_with_python(caller, tmp_path, name)
     done = caller.run_swarm("newest_pool.py")
     assert done.stdout == "(3, 15) True frozendict({'size': 2}) (2, 1e+16) 1/2\n", done.stderr
