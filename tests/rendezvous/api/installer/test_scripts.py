@@ -471,5 +471,4 @@ def test_line_works_with_the_tools_of_a_mac(root, machine):
 def test_locks_need_no_compiler_on_other_platforms(platform, wheel):
     names = [file["url"].rpartition("/")[2] for file in resolve_locks(platform, "worker", "build", "uv")]
 
-    assert any(name.startswith("libp2p-") for name in names)
-    assert any(name.startswith("coincurve-") and wheel in name for name in names)
+    assert any(name.startswith("btclib_secp256k1-") and wheel in name for name in names)
