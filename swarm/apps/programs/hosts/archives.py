@@ -212,10 +212,7 @@ def _download_python(version: str, platform: Platform, path: Path) -> None:
 def _pack_packages(names: Sequence[str], bundles: Sequence[Path], python: str, platform: Platform, path: Path) -> None:
     """Copy the installed packages that work on the host, and have uv install the others for it."""
     supported = platform.list_tags(python)
-    members: dict[str, Path] = {}
-    for bundle in bundles:
-        files = (file for file in bundle.rglob("*") if file.is_file() and file.suffix != ".pyc")
-        members.update({str(file.relative_to(bundle.parent)): file for file in files})
+    members = dict(_list_bundled_files(bundles))
     requirements = []
     for name in names:
         distribution = list_installed().get(name)
@@ -241,6 +238,13 @@ def _pack_packages(names: Sequence[str], bundles: Sequence[Path], python: str, p
         )
     members.update({str(file.relative_to(target)): file for file in target.rglob("*") if file.is_file()})
     _pack(members, path)
+
+
+def _list_bundled_files(bundles: Sequence[Path]) -> Iterator[tuple[str, Path]]:
+    for bundle in bundles:
+        for file in bundle.rglob("*"):
+            if file.is_file() and file.suffix != ".pyc":
+                yield str(file.relative_to(bundle.parent)), file
 
 
 def _list_files(distribution: importlib.metadata.Distribution) -> Iterator[tuple[str, Path]]:
