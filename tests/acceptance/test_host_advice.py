@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from harness.caller import SWARM
 from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host, create_caller
 from harness.package_index import write_files
@@ -26,7 +27,8 @@ FILES = {".scale": "2", ".git/HEAD": "main", "example.py": '"""Log in with passw
 
 def run(caller, line, **variables):
     """Run a command line as a user would paste it."""
-    done = caller.run(*shlex.split(line), **variables)
+    program, *arguments = shlex.split(line)
+    done = caller.run(SWARM if program == "swarm" else program, *arguments, **variables)
     print(f"$ {line}\n{done.stderr}")
     assert done.returncode == 0
     return done
@@ -62,6 +64,7 @@ def caller(lab, tmp_path_factory):
     advice = read_advice(run(caller, "swarm python --on box paced.py read"))
     assert advice == "swarm hosts add box"
     run(caller, f"{advice} --yes")
+    caller.forks = True
     return caller
 
 

@@ -18,14 +18,14 @@ from swarm.apps.programs.counts import POOLS
 HERE = Path(__file__).resolve().parent
 MACHINE = socket.gethostname()
 #: These last three minutes here, so that a busy machine has time to set up its host.
-CALLS = 1200
+CALLS = 360
 
 
 def is_on_host(gate):
     """Return whether this is a host. A call here is slow until the gate opens, so that hosts get the others."""
     if socket.gethostname() != MACHINE:
         return True
-    select.select([gate], [], [], 0.3)
+    select.select([gate], [], [], 1)
     return False
 
 
