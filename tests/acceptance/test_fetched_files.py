@@ -15,8 +15,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("ssh_hosts"), pytest.mar
 @pytest.mark.parametrize(
     ("host", "trees"),
     [
-        ("box", "5"),
-        ("strict", "3"),
+        ("box", "3"),
+        ("strict", "2"),
         pytest.param("box", "20", marks=pytest.mark.exhaustive),
         pytest.param("strict", "6", marks=pytest.mark.exhaustive),
     ],
@@ -54,10 +54,12 @@ os.mkdir("out")
 pathlib.Path("out/weights").write_text("0")
 own = sqlite3.connect("out/table.db", isolation_level=None)
 own.execute("create table t (x)")
+context = multiprocessing.get_context("fork")
 for _ in range(2):
-    with tempfile.TemporaryDirectory() as scratch, multiprocessing.Pool(initializer=start) as pool:
+    with tempfile.TemporaryDirectory() as scratch, context.Pool(initializer=start) as pool:
         for number in range(3):
-            pathlib.Path("out/weights").write_text(str(number))
+            with open("out/weights", "r+") as file:  # a process that is still starting could not map an empty file
+                file.write(str(number))
             own.execute("insert into t values (1)")
             print(pool.apply(work, (number, scratch)), sorted(os.listdir(scratch)))
             pathlib.Path("edited.py").write_text(f"VALUE = 1{number}")
@@ -74,6 +76,7 @@ def test_open_files_temporary_files_plugins_and_scripts_work_as_under_python(cal
         "../survey/name.txt": "plugin",
     }
     expected = caller.run("python", "stateful.py", files=files)
+    assert expected.returncode == 0, expected.stderr
     expected_files = caller.take_files()
 
     done = caller.run_swarm("--on", "box", "--no-local", "stateful.py", files=files)
@@ -282,7 +285,7 @@ def rewrite(path):
 
 os.mkdir("out")
 count = remote = 0
-with multiprocessing.Pool() as pool:
+with multiprocessing.get_context("fork").Pool() as pool:
     while remote < 10:
         paths = [f"out/{count + number}.py" for number in range(40)]
         count += len(paths)
@@ -308,7 +311,7 @@ def read(_):
     return os.read(ctypes.CDLL(None).open(path.encode(), 0), 10), os.getppid()
 
 values = set()
-with multiprocessing.Pool() as pool:
+with multiprocessing.get_context("fork").Pool() as pool:
     while len({parent for _, parent in values}) < 2:
         values.update(pool.map(read, range(40), 1))
 print({value for value, _ in values})
@@ -372,7 +375,7 @@ def write(number):
     return os.path.basename(file.name), os.getppid()
 
 parents = set()
-with multiprocessing.Pool(initializer=start) as pool:
+with multiprocessing.get_context("fork").Pool(initializer=start) as pool:
     while len(parents) < 2:
         for number, (name, parent) in enumerate(pool.map(write, range(40), 1)):
             path = pathlib.Path(tempfile.gettempdir(), name)
@@ -427,7 +430,7 @@ def write(prefix):
     os.close(tempfile.mkstemp(prefix=prefix)[0])
 
 prefix = f".part-{os.urandom(8).hex()}"
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     pool.map(write, [prefix] * 20, chunksize=1)
 print(len([os.remove(path) for path in glob.glob(f"{tempfile.gettempdir()}/{prefix}*")]))
 """

@@ -119,7 +119,7 @@ def test_a_call_that_cannot_move_is_right_or_fails_without_a_change(fixed, case)
     cause, expected = FIXED[case]
     outcome, found = cases[case]
 
-    assert found == expected
+    assert found == expected, outcome
     if cause:
         assert str(outcome).startswith("failed")
         assert cause in outcome

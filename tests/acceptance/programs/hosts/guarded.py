@@ -6,6 +6,7 @@ import glob
 import json
 import logging
 import mmap
+import multiprocessing
 import os
 import shutil
 import socket
@@ -14,6 +15,7 @@ import stat
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -239,9 +241,14 @@ def case_unfinished_thread(top):
     return attempt(start_thread, top), os.listdir(top)
 
 
+def touch_later(path):
+    time.sleep(0.2)  # a busy machine may need more than the grace period to start a shell for this
+    path.touch()
+
+
 def write_later(top):
     threading.Timer(0.2, (top / "timer").touch).start()
-    ThreadPoolExecutor().submit(shell, top, "sleep 0.2; touch pool")
+    ThreadPoolExecutor().submit(touch_later, top / "pool")
     idle = ThreadPoolExecutor()
     created.add(idle)
     return idle.submit(str).result()
@@ -427,7 +434,7 @@ def case_remembered_directory(top):
 
 if __name__ == "__main__":
     os.umask(0o002)
-    with ProcessPoolExecutor(2) as pool:
+    with ProcessPoolExecutor(2, multiprocessing.get_context("fork")) as pool:
         for name in sys.argv[1:]:
             directory = Path("out", name)
             directory.mkdir(parents=True)

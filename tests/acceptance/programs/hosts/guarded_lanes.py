@@ -3,6 +3,7 @@
 import fcntl
 import json
 import mmap
+import multiprocessing
 import os
 import sqlite3
 import subprocess
@@ -86,7 +87,7 @@ def run_case(pool, name):
 
 
 if __name__ == "__main__":
-    with ProcessPoolExecutor(2) as executor:
+    with ProcessPoolExecutor(2, multiprocessing.get_context("fork")) as executor:
         executor.submit(int).result()  # the forks must not inherit what the cases hold
         for case in sys.argv[1:]:
             print(json.dumps([case, run_case(executor, case)]), flush=True)
