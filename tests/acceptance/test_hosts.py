@@ -240,6 +240,7 @@ def test_a_host_imports_the_code_that_the_program_has_and_replaces_no_file(calle
     program = """
         import multiprocessing, pathlib, model
 
+        multiprocessing.set_start_method("fork")  # with another, Python itself imports the modules again
         with multiprocessing.Pool(maxtasksperchild=1) as pool:
             pool.map(model.work, [1])
             pathlib.Path("model.py").write_text("def work(_): return 'edited'")
