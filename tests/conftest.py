@@ -39,6 +39,11 @@ settings.load_profile("fixed")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# A worker that accepts code tries every Python on its PATH, and pyenv's wrappers need seconds of CPU time for that.
+os.environ["PATH"] = os.pathsep.join(
+    os.path.dirname(sys.executable) if entry.endswith("pyenv/shims") else entry for entry in os.get_exec_path()
+)
+
 # Background jobs ignore SIGINT, and nohup ignores SIGHUP. The subprocesses that tests signal would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
