@@ -45,9 +45,9 @@ def test_accepted_meta_can_be_encoded_in_manifest(depth: int) -> None:
 
 def test_unencodable_manifest_raises_malformed_input() -> None:
     for bad in (
-        manifest(meta=nested(255)),
+        manifest(meta=nested(200_000)),
         manifest(meta={"x": "\ud800"}),
-        manifest(meta={"x": 2**70}),
+        manifest(meta={"x": object()}),
         manifest(outcomes=(UrlOutcome(url="http://h.example/", detail="\ud800"),)),
     ):
         with pytest.raises(MalformedInput):
