@@ -6,10 +6,15 @@ import codecs
 import re
 from typing import Final
 
+_LATIN_LABELS: Final = {
+    **{f"cp{page}": f"windows-{page}" for page in (1250, 1252, 1254, 1257, 1258)},
+    "iso8859-2": "iso-8859-2",
+}
 #: The encodings that Firefox guesses, with their WHATWG labels. Rarer ones, such as KZ-1048, only add wrong guesses.
 _LABELS: Final = {
-    **{f"cp{page}": f"windows-{page}" for page in (874, *range(1250, 1259))},
-    **{f"iso8859-{part}": f"iso-8859-{part}" for part in (2, 5, 6, 7, 8)},
+    **_LATIN_LABELS,
+    **{f"cp{page}": f"windows-{page}" for page in (874, 1251, 1253, 1255, 1256)},
+    **{f"iso8859-{part}": f"iso-8859-{part}" for part in (5, 6, 7, 8)},
     "big5hkscs": "big5",
     "cp866": "ibm866",
     "cp932": "shift_jis",
@@ -23,6 +28,8 @@ _LABELS: Final = {
 _SAMPLE_BYTES: Final = 2_048
 #: Non-ASCII bytes with the words between them, up to a tag or a line's end. No encoding reuses those bytes.
 _NON_ASCII_TEXT: Final = re.compile(rb"(?:[\x80-\xff][^<>\n\x80-\xff]{0,32}){1,1024}")
+#: Non-ASCII bytes that are at most one byte apart, as in a word of any script but Latin.
+_CLUSTER: Final = re.compile(rb"[\x80-\xff](?:.?[\x80-\xff])*")
 #: The ASCII context sampled before a non-ASCII byte, to include the start of its word.
 _WORD_BYTES: Final = 16
 
@@ -51,8 +58,15 @@ def guess_label(data: bytes) -> str:
     import chardet
 
     sample = _sample_non_ascii_text(data) or data  # ISO-2022-JP has only ASCII bytes
-    guess = chardet.detect(sample, max_bytes=_SAMPLE_BYTES, include_encodings=_LABELS, compat_names=False)
+    labels = _LATIN_LABELS if _is_latin(sample) else _LABELS
+    guess = chardet.detect(sample, max_bytes=_SAMPLE_BYTES, include_encodings=labels, compat_names=False)
     return _LABELS.get(guess["encoding"] or "", "windows-1252")
+
+
+def _is_latin(sample: bytes) -> bool:
+    """Return whether most non-ASCII bytes stand alone. The detector would read "è disponibile" as "и disponibile"."""
+    sizes = [len(cluster) for cluster in _CLUSTER.findall(sample)]
+    return 2 * sizes.count(1) > sum(sizes)
 
 
 def _sample_non_ascii_text(data: bytes) -> bytes:
