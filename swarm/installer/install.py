@@ -218,12 +218,12 @@ def _migrate_added_packages(home: Path, staged: Path) -> None:
         return
     digits = old.replace(".", "")
     added = importlib.metadata.distributions(path=[str(source)])
-    pins = [f"{one.name}=={one.version}" for one in added if f"-cp{digits}-" in (one.read_text("WHEEL") or "")]
+    compiled = [one for one in added if f"-cp{digits}-" in (one.read_text("WHEEL") or "")]
     staged.mkdir()
-    if pins:
+    if compiled:
         print(f"Installing the packages that you have added for Python {_PYTHON_VERSION}...", flush=True)
         try:
-            _run_pip("--target", staged, *pins)
+            _install_same_releases(compiled, staged)
         except InstallError as exc:
             failure = f"a package that you have added cannot be installed for Python {_PYTHON_VERSION}"
             remedy = f"upgrade or uninstall it with {home / _INTERPRETER} -m pip, and run the line again"
@@ -234,6 +234,19 @@ def _migrate_added_packages(home: Path, staged: Path) -> None:
         shutil.rmtree(target, ignore_errors=True)  # a failed update may have left it
         shutil.copytree(source, target, symlinks=True, ignore=ignore)
     shutil.copytree(staged, target, dirs_exist_ok=True)
+
+
+def _install_same_releases(installed: list[importlib.metadata.Distribution], target: Path) -> None:
+    """Install other wheels of some packages. A stranger may have taken the name of a private one on the index."""
+    failure = "cannot install the packages"
+    for one in installed:
+        if one.read_text("direct_url.json"):
+            raise InstallError(failure, f"{one.name} did not come from an index")
+    _run_pip("--target", target, *(f"{one.name}=={one.version}" for one in installed))
+    found = {one.read_text("METADATA") for one in importlib.metadata.distributions(path=[str(target)])}
+    for one in installed:
+        if one.read_text("METADATA") not in found:
+            raise InstallError(failure, f"the index has a different package named {one.name}")
 
 
 def _locate_site_packages(home: Path, python_version: str) -> Path:

@@ -140,6 +140,16 @@ def test_added_packages_follow_the_worker_to_another_python(tmp_path, index):
     assert read_selection(home) == selection
 
     publish(index, 1)
+    with pytest.raises(InstallError, match="the index has a different package named tea"):
+        install_version(home, 2, "", "")
+    with zipfile.ZipFile(next(index.rglob("tea-1-*.whl"))) as wheel:
+        wheel.extract("tea-1.dist-info/METADATA", old)
+
+    write_files(old, {"tea-1.dist-info/direct_url.json": "{}"})
+    with pytest.raises(InstallError, match="tea did not come from an index"):
+        install_version(home, 2, "", "")
+    (old / "tea-1.dist-info/direct_url.json").unlink()
+
     install_version(home, 3, "", "")
     program = "import private, swarm.only_3, tea; print(tea.version)"
     assert subprocess.check_output([home / "bin/python", "-I", "-c", program]) == b"1\n"
