@@ -326,13 +326,17 @@ class _FallbackWriter:
 
 def _as_json(event: Any, **_: Any) -> str:
     """Serialize an event. msgspec would reveal the fields that an object keeps out of its ``repr``."""
-    finite = {name: None if _is_not_finite(value) else value for name, value in event.items()}
-    line = json_module.dumps(finite, ensure_ascii=False, separators=(",", ":"), default=_convert_value)
+    line = json_module.dumps(_drop_non_finite(event), ensure_ascii=False, separators=(",", ":"), default=_convert_value)
     return line if line.isprintable() else escape_line(line)
 
 
-def _is_not_finite(value: object) -> bool:
-    return isinstance(value, float) and not math.isfinite(value)
+def _drop_non_finite(value: object) -> object:
+    """Replace NaN and infinity, which JSON lacks, with None."""
+    if isinstance(value, dict):
+        return {name: _drop_non_finite(item) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_drop_non_finite(item) for item in value]
+    return None if isinstance(value, float) and not math.isfinite(value) else value
 
 
 def _convert_value(value: object) -> object:

@@ -35,6 +35,13 @@ def lines(stream: io.StringIO) -> list[dict[str, Any]]:
     return [json.loads(line) for line in stream.getvalue().splitlines()]
 
 
+def test_numbers_that_json_lacks_become_null(stream: io.StringIO) -> None:
+    structlog.get_logger().info("measured", rate=float("inf"), hosts={"a": [float("nan"), 1.5]})
+
+    (line,) = lines(stream)
+    assert (line["rate"], line["hosts"]) == (None, {"a": [None, 1.5]})
+
+
 def test_each_line_is_a_json_object(stream: io.StringIO) -> None:
     structlog.get_logger().info("task_completed", task_id="0192", fence=4711)
 
