@@ -17,7 +17,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from scripts.dev.in_venv import need
 
-need("attrs", "libp2p", "uvloop")
+need("attrs", "swarm_bundled", "uvloop")
 
 from harness.input_spread import measure
 

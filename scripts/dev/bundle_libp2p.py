@@ -30,7 +30,7 @@ class BundleHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         self._scratch = tempfile.TemporaryDirectory()
         bundle = Path(self.root, PACKAGE)
-        if not bundle.exists():  # only an sdist has it
+        if not Path(self.root, "PKG-INFO").exists():  # this is not an sdist
             scratch = Path(self._scratch.name)
             bundle = scratch / PACKAGE
             write_bundle(install(self.config["requirement"], self.config["sha256"], scratch), bundle)

@@ -42,24 +42,6 @@ trio.run(main)
 asyncio.run(PageParser().parse({}, b""))
 """
 
-PARSE_TWO_ENCODINGS = """
-import trio
-from swarm.apps.crawler.parsing.parser import open_parser
-from swarm.content.capture import Capture, TaskFailed
-
-async def main():
-    async with open_parser() as parser:
-        for encoding in ("utf-8", "cp1251"):
-            body = "Чай".encode(encoding)
-            try:
-                page = Capture(url="", final_url="", status=200, headers={}, body=body, charset=None, took_s=0)
-                await parser.extract(page, {})
-            except TaskFailed as exc:
-                print(encoding, exc.retryable, exc)
-
-trio.run(main)
-"""
-
 PARSE = """
 import asyncio
 from rendezvous.apps.crawler.page_parser import PageParser
