@@ -105,6 +105,8 @@ OPTIONAL: Final = {
     "numpy._core.numeric": "_frombuffer",
     "pandas": "DatetimeIndex._freq",
     "ssl": "_create_unverified_context",
+    "typing": "_TypedDict",
+    "typing_extensions": "_TypedDict",
 }
 if sys.version_info >= (3, 13):
     OPTIONAL["glob"] = "_StringGlobber"

@@ -79,7 +79,7 @@ def add_annotations(kind: type, attributes: dict[str, object], *, keeps_text: bo
         return
     values = evaluate_annotations(kind)
     if values is None:
-        attributes["__annotate_func__"] = annotate
+        attributes["__annotate__"] = annotate  # this also clears the cache that a Protocol's empty copy has filled
         return
     if "__annotations_cache__" not in attributes:
         # As in cloudpickle, the names are sorted, and each is a new string.

@@ -406,6 +406,9 @@ def _list_singletons() -> dict[str, object]:
         "sys:stderr": sys.stderr,
         "random:_inst": random._inst,
         "numpy.random.mtrand:_rand": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
+        # The annotate function of a TypedDict holds one of these bases, which are not stored under their names.
+        "typing:_TypedDict": getattr(sys.modules["typing"], "_TypedDict", None),
+        "typing_extensions:_TypedDict": getattr(sys.modules.get("typing_extensions"), "_TypedDict", None),
     }
 
 

@@ -61,6 +61,18 @@ class Sale(Row):
     price: Decimal
 
 
+class Offer(typing.TypedDict):
+    price: Decimal
+
+
+class Discount(Offer, total=False):
+    rate: float
+
+
+class Priced(typing.Protocol):
+    price: Decimal
+
+
 class Box[T: Config, *Rest, **P]:
     item: T
 
@@ -98,6 +110,7 @@ def describe(owner):
 def run(text: str, price: Decimal = None) -> Node:
     pause()
     owners = [run, Config, Shadowed, Shadowed.convert, Node, Order, Point, Row, Sale, Box, choose, cached, managed]
+    owners += [Offer, Discount, Priced]
     first, money, other = choose.__type_params__
     found = [
         {name: kind(text) for name, kind in Config.__annotations__.items()},
@@ -105,6 +118,7 @@ def run(text: str, price: Decimal = None) -> Node:
         inspect.signature(Node),
         dataclasses.fields(Node)[1].type.evaluate(),
         (Node.__doc__, Order(price, []).parts, Point(1), sorted(Sale.__required_keys__)),
+        (Discount.__required_keys__, Discount.__optional_keys__, Discount(price=1)),
         (Box.__type_params__, Box.__type_params__[0].__bound__, attempt(getattr, Price, "__value__")),
         (first, first.__constraints__, attempt(getattr, money, "__bound__"), other.__default__),
     ]
