@@ -22,6 +22,8 @@ from swarm.content.recent_types import LAZY_IMPORTS, SENTINELS
 _REFERENCES: Final = ("__forward_arg__", "__value__", "__supertype__", "__bound__", "__constraints__")
 #: A class that defines one of these is built in, or controls how it is copied.
 _STATE_METHODS: Final = ("__new__", "__reduce__", "__reduce_ex__", "__getstate__", "__setstate__")
+#: An annotation may be any expression, and may run the module of a lazy import that no call needs.
+_ANNOTATION_ERRORS: Final = (Exception, SystemExit)
 
 _Namespace = Mapping[str, Any]
 
@@ -107,7 +109,9 @@ def _list_annotations(owner: Any) -> list[object]:
     if sys.version_info >= (3, 14):
         import annotationlib
 
-        return list(annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF).values())
+        with contextlib.suppress(*_ANNOTATION_ERRORS):
+            return list(annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF).values())
+        return []
     return list(inspect.get_annotations(owner).values())
 
 
@@ -126,10 +130,8 @@ def _list_references(annotation: Any, scope: _Namespace, home: _Namespace) -> li
         found += [origin, *typing.get_args(annotation)]
     elif type(annotation).__module__ in ("typing", "typing_extensions", "annotationlib"):
         for attribute in _REFERENCES:
-            try:
+            with contextlib.suppress(*_ANNOTATION_ERRORS):  # it is missing, or is evaluated now
                 found.append(getattr(annotation, attribute))
-            except (AttributeError, NameError):  # an alias is evaluated lazily, and may use an undefined name
-                continue
     return [(reference, scope) for reference in found]
 
 
@@ -159,7 +161,7 @@ def _resolve_names(text: str, scope: _Namespace) -> Iterator[object]:
 def _resolve_name(node: ast.AST, scope: _Namespace) -> object:
     if isinstance(node, ast.Name):
         value: Any = scope.get(node.id)
-        with contextlib.suppress(ImportError):  # only type checkers may need it
+        with contextlib.suppress(*_ANNOTATION_ERRORS):
             return value.resolve() if type(value) in LAZY_IMPORTS else value
     if isinstance(node, ast.Attribute):
         owner = _resolve_name(node.value, scope)

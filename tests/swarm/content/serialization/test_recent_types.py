@@ -59,3 +59,17 @@ def test_a_sentinel_needs_an_annotation_and_keeps_its_identity():
         Codec().decode_result(data)
     with pytest.raises(UnsupportedValue, match="unsupported type sentinel"):
         encode(missing)
+
+
+@since_3_15
+@pytest.mark.parametrize("error", ["RuntimeError", "SystemExit"])
+@pytest.mark.parametrize("annotation", ["Y", "'Y'", "list[boom.Y]", "Alias", "T"])
+def test_a_lazy_import_that_fails_does_not_fail_the_search_for_classes(tmp_path, monkeypatch, annotation, error):
+    (tmp_path / "boom.py").write_text(f"raise {error}")
+    monkeypatch.syspath_prepend(tmp_path)
+    source = "from http import HTTPStatus\nlazy import boom\nlazy from boom import Y\ntype Alias = Y\n"
+    namespace = {"__name__": "program"}
+    exec(f"{source}def f[T: Y](a: {annotation}) -> HTTPStatus: pass", namespace)  # noqa: S102
+    # annotationlib gives no annotations after a SystemExit, so only the module leads to the class.
+    classes = find_classes(namespace["f"], with_module=error == "SystemExit")
+    assert list(classes) == ["http.HTTPStatus"]
