@@ -35,7 +35,9 @@ SITE = f"lib/python{OWN_PYTHON}/site-packages"
 #: The standard input of every run.
 TYPED = "typed\n"
 #: Unlike ``set_start_method``, this leaves the program its own choice.
-FORK_BY_DEFAULT = "import multiprocessing as m; m.context._default_context._default_context = m.get_context('fork')\n"
+FORK_BY_DEFAULT = "import multiprocessing as m; m.context._default_context._default_context = m.get_context('fork')"
+#: With this variable, a program has Python's own default.
+KEEP_START_METHOD = "HARNESS_KEEP_START_METHOD"
 
 Done = subprocess.CompletedProcess[str]
 
@@ -233,10 +235,11 @@ def create_environment(directory: Path, *packages: str) -> Path:
     """Create a virtual environment with copies of some installed packages, and return its ``site-packages``.
 
     Its pools fork by default, as they do before Python 3.14, so programs need no main guard. Tests of the other start
-    methods name those.
+    methods name those, or set ``KEEP_START_METHOD``.
     """
     venv.create(directory, symlinks=True)
-    (directory / SITE / "fork_by_default.pth").write_text(FORK_BY_DEFAULT)
+    hook = f"import os; {KEEP_START_METHOD!r} in os.environ or exec({FORK_BY_DEFAULT!r})\n"
+    (directory / SITE / "fork_by_default.pth").write_text(hook)
     for distribution in map(importlib.metadata.distribution, packages):
         for top in {file.parts[0] for file in distribution.files} - {".."}:
             source = distribution.locate_file(top)
@@ -263,6 +266,11 @@ def read_files(directory: Path, *parts: str) -> dict[str, bytes | bool]:
 def read_first_version(program: Path) -> tuple[int, ...]:
     """Return the version of Python that a program names in a comment such as ``# since: 3.15``."""
     return tuple(int(part) for version in _read_options(program, "since") for part in version.split("."))
+
+
+def may_differ(program: Path, mode: str) -> bool:
+    """Return whether a program names a mode in a comment such as ``# differs: no-local``."""
+    return mode in _read_options(program, "differs")
 
 
 def _read_options(program: Path, command: str) -> list[str]:

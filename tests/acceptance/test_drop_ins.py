@@ -12,7 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from harness.caller import PROGRAMS, SWARM
+from harness.caller import KEEP_START_METHOD, PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, until
@@ -22,6 +22,7 @@ from swarm.content.call_text import format_call
 from swarm.content.environment import OWN_PYTHON
 
 pytestmark = pytest.mark.slow
+since_3_14 = pytest.mark.skipif(sys.version_info < (3, 14), reason="it needs Python 3.14")
 
 
 @pytest.fixture(autouse=True)
@@ -60,7 +61,8 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         ("alarm", True),
         ("chunk_arguments", True),
         ("cleared_global", True),
-        pytest.param("deferred_annotations", True, marks=pytest.mark.skipif(sys.version_info < (3, 14), reason="3.14")),
+        ("default_method", True),
+        pytest.param("deferred_annotations", True, marks=since_3_14),
         ("definitions", True),
         ("edited_module", True),
         ("held_global", True),
@@ -72,6 +74,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         pytest.param("optimized", True, marks=pytest.mark.exhaustive),
         ("script_classes", True),
         ("stuck_call", True),
+        pytest.param("template_strings", True, marks=since_3_14),
         ("kept_here", False),
         ("library_secret", False),
         ("opaque_setting", False),
@@ -87,6 +90,7 @@ def compare_with_python(caller, tmp_path, name, *, runs_on_workers=True):
     directory = shutil.copytree(PROGRAMS / "same_result", tmp_path / name)
     (directory / "_pace.py").write_text("ITEMS = range(0, 40, 5)\ndef pause(): pass")
     program = directory / f"{name}.py"
+    caller.variables[KEEP_START_METHOD] = "1"
     expected = caller.run_copy(program, None)
     found = caller.run_copy(program, [])
     assert expected.result.exit_code == 0, expected.messages

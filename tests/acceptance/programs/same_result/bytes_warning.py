@@ -1,4 +1,5 @@
 # python: -bb
+# differs: no-local
 """A running interpreter cannot be given this option."""
 
 import multiprocessing

@@ -1,3 +1,4 @@
+# differs: no-local
 """A library's default is replaced with another object of its class, and neither has a pickle."""
 
 import json
