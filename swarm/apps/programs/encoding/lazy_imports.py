@@ -5,10 +5,11 @@ They stay lazy on workers. Resolving one here would run a module that the progra
 
 from __future__ import annotations
 
+import contextlib
 import gc
 import itertools
 import sys
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import NamedTuple
 
 from swarm.content.recent_types import LAZY_IMPORTS
@@ -37,6 +38,18 @@ def read_lazy_import(value: object) -> LazyImport:
 def reduce_lazy_import(value: object) -> tuple[object, ...]:
     statement, variable, _ = read_lazy_import(value)
     return eval, (f"exec({statement!r}, globals()) or globals()[{variable!r}]", {})
+
+
+def resolve_lazy_imports(targets: Collection[str], module: str) -> None:
+    """Import those targets that may load a missing module, as ``scipy.stats`` loads the modules of its classes.
+
+    An untrusted worker names the module, so it only selects among the targets, and is never imported by that name.
+    """
+    for target in sorted(targets):
+        if module not in sys.modules and target.partition(".")[0] == module.partition(".")[0]:
+            parent, _, name = target.rpartition(".")
+            with contextlib.suppress(Exception):  # a module may raise anything, and then stays missing
+                __import__(parent or name, fromlist=[name] if parent else [])
 
 
 def list_lazy_submodules() -> Iterator[str]:

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from swarm.apps.functions.exceptions import create_exception, find_class, list_arguments
 from swarm.apps.programs.encoding import result_classes as classes
+from swarm.apps.programs.encoding.lazy_imports import resolve_lazy_imports
 from swarm.apps.programs.encoding.result_conversions import Conversion, find_conversion
 from swarm.content.call_values import MAX_DEPTH, MAX_VALUE_BYTES, Rejection, TooLarge, name_type
 from swarm.content.dropin_format import ERROR, OBJECTS, PICKLE
@@ -87,8 +88,11 @@ def unpack_result(
     may_pickle: bool,
     loads: Callable[[bytes], object],
     keys: Collection[str] = (),
+    lazy_imports: Collection[str] = (),
 ) -> object:
     """Rebuild a result on the caller. A pickle needs ``may_pickle``, or a signature with one of the keys.
+
+    The targets of the lazy imports that calls use count as imported, and are loaded if the result needs them.
 
     Raises:
         MalformedInput: The result is invalid, or has a class that is not allowed or not imported.
@@ -97,7 +101,7 @@ def unpack_result(
         return packed
     with translate_errors():
         if OBJECTS in packed:
-            return _Unpacker(own_modules).unpack(packed[OBJECTS])
+            return _Unpacker(own_modules, lazy_imports).unpack(packed[OBJECTS])
         if not may_pickle and not is_signed_pickle(packed[PICKLE], keys):
             raise MalformedInput("the worker sent a pickled result, which this job does not accept")
         return loads(packed[PICKLE])
@@ -360,8 +364,9 @@ def _find_imported_class(module: str, name: str) -> type:
 class _Unpacker:
     """A reader of untrusted steps. Use it within ``translate_errors``."""
 
-    def __init__(self, own_modules: Collection[str]) -> None:
+    def __init__(self, own_modules: Collection[str], lazy_imports: Collection[str]) -> None:
         self._own_modules = own_modules
+        self._lazy_imports = lazy_imports
         self._values: dict[int, Any] = {}
         #: Classes are callable, so they are kept apart from the values.
         self._classes: dict[int, type] = {}
@@ -378,8 +383,16 @@ class _Unpacker:
             if type(action) is not str or type(marks) is not str:
                 raise ValueError("a step is invalid")
             parts = [self._values[item] if mark == "@" else item for mark, item in zip(marks, items, strict=True)]
+            self._load_module(action, parts)
             self._values[index] = self._run(index, action, parts)
         return self._values[len(steps) - 1]
+
+    def _load_module(self, action: str, parts: list[Any]) -> None:
+        match action, parts:
+            case "convert", [str("builtins"), str("sentinel"), str(module), _]:
+                resolve_lazy_imports(self._lazy_imports, module)
+            case "class" | "type" | "convert" | "sparse", [str(module), *_]:
+                resolve_lazy_imports(self._lazy_imports, module)
 
     def _run(self, index: int, action: str, parts: list[Any]) -> object:
         match action, parts:

@@ -6,11 +6,12 @@ import atexit
 import functools
 import os
 import sys
+from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Final
 
 from swarm.apps.functions.distributions import SITE_DIRECTORIES
-from swarm.apps.functions.imports import identify
+from swarm.apps.functions.imports import find_spec, identify
 from swarm.apps.programs.encoding.pickling import MAIN
 
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/"
@@ -34,9 +35,17 @@ def is_own(name: str) -> bool:
     return _is_own_module(name, module)
 
 
+def is_own_file(name: str) -> bool:
+    """Return whether importing a module would load one of the program's files."""
+    return _is_own_spec(name, find_spec(name))
+
+
 @functools.cache
 def _is_own_module(name: str, module: ModuleType) -> bool:
-    spec = vars(module).get("__spec__")
+    return _is_own_spec(name, vars(module).get("__spec__"))
+
+
+def _is_own_spec(name: str, spec: ModuleSpec | None) -> bool:
     if spec is None or spec.name != name or name.partition(".")[0] == "swarm":
         return False
     if str(spec.origin).startswith(_STANDARD_LIBRARY) or not SITE_DIRECTORIES.isdisjoint(str(spec.origin).split("/")):

@@ -31,7 +31,7 @@ from swarm.apps.programs.encoding.pickling import (
     is_definition,
 )
 from swarm.apps.programs.imitation.class_setups import find_class_setup
-from swarm.apps.programs.pickles.own_modules import is_own
+from swarm.apps.programs.pickles.own_modules import is_own, is_own_file
 from swarm.apps.programs.pickles.references import Pickled
 from swarm.apps.programs.pickles.restrictions import check_portable
 from swarm.apps.programs.pickles.snapshot import Global, Snapshot
@@ -71,6 +71,7 @@ class Search:
     Attributes:
         modules: The modules that a process needs for the pickles so far.
         own_modules: Those of them that belong to the program.
+        lazy_imports: The targets of the unresolved lazy imports that the code uses.
         names: The names that occur in the program's code among them.
         words: Its words, in capitals, including those in strings.
         programs: The first words of the strings in its functions that start processes. Some may name programs.
@@ -86,6 +87,7 @@ class Search:
     ) -> None:
         self.modules: Final[set[str]] = set()
         self.own_modules: Final = {MAIN}
+        self.lazy_imports: Final[set[str]] = set()
         self.names: Final[set[str]] = set()
         self.words: Final[set[str]] = set()
         self.programs: Final[set[str]] = set()
@@ -238,8 +240,11 @@ class Search:
 
     def _add_lazy_import(self, target: str) -> None:
         """Note what a lazy import may use, as for an import statement in a function."""
+        self.lazy_imports.add(target)
         for name in list_packages(target):
             self._refer_to(name)
+            if is_own_file(name):
+                self.own_modules.add(name)
         self.names.update(target.split(".")[1:])
         self._is_complete = False
 
@@ -335,7 +340,7 @@ class Search:
             parent, _, name = submodule.rpartition(".")
             if parent in self._referenced and name in self.names and submodule not in self._submodules:
                 self._submodules.add(submodule)
-                self._refer_to(submodule)
+                self._add_lazy_import(submodule)
                 yield submodule
 
 

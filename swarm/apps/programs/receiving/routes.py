@@ -53,6 +53,7 @@ class PickledRoute(Route):
 
     __slots__ = ()
     own_modules: Collection[str] = ()
+    lazy_imports: Collection[str] = ()
     may_pickle = True
     result_keys: tuple[str, ...] = ()
     gaps: Gaps | None = None
@@ -76,7 +77,12 @@ class PickledRoute(Route):
 
     def _unpack(self, packed: object) -> object:
         return unpack_result(
-            packed, self.own_modules, may_pickle=self.may_pickle, loads=pickle.loads, keys=self.result_keys
+            packed,
+            self.own_modules,
+            may_pickle=self.may_pickle,
+            loads=pickle.loads,
+            keys=self.result_keys,
+            lazy_imports=self.lazy_imports,
         )
 
     def _build_error(self, result: Result, report: Report, *, escapes_text: bool) -> Any:
@@ -97,6 +103,7 @@ class SentPickledRoute(PickledRoute, SentRoute):
     relay: OutputRelay
     layout: Layout = attrs.field(eq=False)
     own_modules: Collection[str]
+    lazy_imports: Collection[str] = ()
     may_pickle: bool
     result_keys: tuple[str, ...] = attrs.field(default=(), repr=False)
     variables: Variables
