@@ -155,7 +155,7 @@ class OtherMachines(SharedSwarm):
         NOTICES.disclose_names("Sending these globals", layer.sent)
         NOTICES.add_names(
             "These globals cannot be pickled, so workers have them as after an import, without later changes",
-            layer.imported,
+            layer.changeable,
         )
         if (encoding := codecs.lookup(locale.getpreferredencoding(do_setlocale=False)).name) != "utf-8":
             self._router.refuse(reasons.ENCODING.about(encoding))

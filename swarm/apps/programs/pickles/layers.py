@@ -14,6 +14,7 @@ import importlib.util
 import pickle
 import pkgutil
 import sys
+import typing
 from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import CodeType
@@ -22,7 +23,7 @@ from typing import Final, NamedTuple, cast
 from swarm.apps.functions.privacy.variables import list_words
 from swarm.apps.functions.source import is_main_guard, list_assigned
 from swarm.apps.programs import reasons
-from swarm.apps.programs.encoding.definitions import Reduced
+from swarm.apps.programs.encoding.definitions import Reduced, is_named_type
 from swarm.apps.programs.encoding.pickling import (
     MAIN,
     Pickler,
@@ -41,11 +42,16 @@ _SCRIPT: Final = "the top level of the script"
 
 
 class Layer(NamedTuple):
-    """Pickled steps, the names of the values in them, and the names of those that cannot be pickled."""
+    """Pickled steps, the names of the values in them, and the names of those that cannot be pickled.
+
+    Attributes:
+        changeable: Those of the latter that the program can have changed, unlike a ``type`` alias.
+    """
 
     data: bytes
     sent: list[str]
     imported: list[str]
+    changeable: Sequence[str] = ()
 
 
 class LayerPickler:
@@ -120,8 +126,9 @@ class LayerPickler:
         data = [key for key, value in values.items() if is_data(value)]
         ordered = (*(key for key, value in values.items() if not is_data(value)), *reversed(data))
         pickles = self._pickle_values({key: values[key] for key in ordered} | attributes, b"".join(steps))
-        sent = [str(key) for key in data if not key.name.endswith("__")]
-        return Layer(pickles, sorted(sent), sorted(map(str, failures))) if pickles else None
+        sent = [str(key) for key in data if not key.name.endswith("__") and not _is_from_typing(key, values[key])]
+        changeable = [str(key) for key, value in failures.items() if not is_named_type(value)]
+        return Layer(pickles, sorted(sent), sorted(map(str, failures)), sorted(changeable)) if pickles else None
 
     def _pickle_import(self, submodule: str) -> bytes:
         if submodule in sys.modules:
@@ -231,3 +238,7 @@ class LayerPickler:
         self.state.check(source.encode(errors="replace"), _SCRIPT)
         self._search.words.update(list_words(source))
         return code
+
+
+def _is_from_typing(key: Global, value: object) -> bool:
+    return key.name in vars(typing) and vars(typing)[key.name] is value
