@@ -77,6 +77,8 @@ def add_annotations(kind: type, attributes: dict[str, object], *, keeps_text: bo
     annotate = find_annotate(kind)
     if annotate is None:
         return
+    # The owner of a forward reference may be a class that attrs has replaced. This is a weak reference to the new one.
+    attributes.pop("__attrs_base_of_slotted__", None)
     values = evaluate_annotations(kind)
     if values is None:
         attributes["__annotate__"] = annotate  # this also clears the cache that a Protocol's empty copy has filled
