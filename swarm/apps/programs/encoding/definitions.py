@@ -94,6 +94,17 @@ def add_slots(kind: type, args: tuple[Any, ...]) -> None:
         args[_BODY_INDEX]["__slots__"] = vars(kind)["__slots__"]
 
 
+def add_repeated_attributes(kind: type, attributes: dict[str, object]) -> None:
+    """Add the attributes that cloudpickle drops because a base has the same values.
+
+    A library's metaclass may give the empty copy other values. For example, pydantic marks it as fully defined.
+    """
+    if type(kind).__module__.partition(".")[0] not in sys.stdlib_module_names:
+        for name, member in vars(kind).items():
+            if any(name in vars(base) and vars(base)[name] is member for base in kind.__mro__[1:]):
+                attributes.setdefault(name, member)
+
+
 def complete_enum(kind: enum.EnumType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
     """Add the aliases of an enum's members, and their attributes."""
     build, args, (attributes, _), *_, set_state = reduced

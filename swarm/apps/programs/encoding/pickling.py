@@ -131,7 +131,7 @@ class Pickler(_Base):  # type: ignore[misc]
     """
 
     reduce_argument: Reducer | None = None
-    _adds_slots = True
+    _restores_classes = True
     #: Also send type parameters, and the text of annotations. That would change the stored keys of other pickles.
     _is_exact = False
 
@@ -252,20 +252,22 @@ class Pickler(_Base):  # type: ignore[misc]
         match reduced:
             case (_, arguments, (dict(attributes), _), *_) if issubclass(type(value), type):
                 deferred.add_annotations(value, attributes, keeps_text=self._is_exact)
+                if self._restores_classes:
+                    definitions.add_repeated_attributes(value, attributes)
                 attributes["__qualname__"] = value.__qualname__
                 attributes.pop("__firstlineno__", None)
                 attributes.pop("__slotnames__", None)  # copyreg adds it when it first pickles an instance
                 if isinstance(value, enum.EnumType):
                     return definitions.complete_enum(value, reduced)
-                if self._adds_slots:
+                if self._restores_classes:
                     definitions.add_slots(value, arguments)
         return reduced
 
 
 class DescribingPickler(Pickler):
-    """A pickler for fingerprints. It does not repeat a class's ``__slots__``, so that stored ones of 0.4.0 match."""
+    """A pickler for fingerprints. It omits what only a class's copy needs, so that stored ones match."""
 
-    _adds_slots = False
+    _restores_classes = False
 
 
 class DigestingPickler(DescribingPickler):

@@ -262,6 +262,8 @@ class Search:
         module = getattr(value, "__module__", None)
         if module == MAIN:
             self._quoted.update(_list_quoted(value))
+            if getattr(value, "__pydantic_complete__", None) is False:
+                self.names.add("model_rebuild")  # pydantic calls it on first use
             self._is_complete = False
             if isinstance(value, type):
                 _check_class_hooks(value)
