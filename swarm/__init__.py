@@ -38,7 +38,11 @@ _MODULES = {
 def __getattr__(name: str) -> Any:
     """Import the public names lazily, so that the command-line programs start faster."""
     if name in _MODULES:
-        return getattr(import_module(_MODULES[name]), name)
+        try:
+            return getattr(import_module(_MODULES[name]), name)
+        except ModuleNotFoundError as exc:  # swarm python supplies only what pools need
+            remedy = "install the project in this environment, as docs/installation.md explains"
+            raise ModuleNotFoundError(f"swarm.{name} needs {exc.name}; {remedy}", name=exc.name) from None
     if name == "multiprocessing":
         return import_module("swarm.multiprocessing")
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
