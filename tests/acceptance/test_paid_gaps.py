@@ -68,7 +68,8 @@ def paid_swarm(hardhat, needs_sandbox, tmp_path_factory):
     with paying_on(hardhat, directory) as paid, Scene(directory) as scene:
         root = scene.root("--p2p", "off", *paid.options)
         assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
-        scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "2", name="attic", env=index.environment)
+        variables = {**index.environment, "UV_COMPILE_BYTECODE": "0"}  # an owner's preference must not stop builds
+        scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "2", name="attic", env=variables)
         yield root, index
 
 
