@@ -38,8 +38,6 @@ _NO_SOLUTION: Final = 1
 _SELF_SIGNED_HINT: Final = "uv refuses a server that presents a CA's own certificate; name it in pip's trusted-host"
 _TRUE: Final = ("1", "on", "t", "true", "y", "yes")
 _PROXY_VARIABLES: Final = ("ALL_PROXY", "HTTP_PROXY", "HTTPS_PROXY")
-#: These would conflict with the options that we give to uv.
-_IGNORED_VARIABLES: Final = ("UV_COMPILE_BYTECODE", "UV_NO_CONFIG")
 
 
 class NoSolution(ConfigurationError):
@@ -121,7 +119,7 @@ class Indexes:
 
     def _list_variables(self, directory: Path) -> dict[str, str]:
         """Return uv's environment variables, with the settings of pip that uv reads only from those."""
-        variables = {name: value for name, value in os.environ.items() if name not in _IGNORED_VARIABLES}
+        variables = {name: value for name, value in os.environ.items() if name != "UV_NO_CONFIG"}
         if certificate := self._pip.get("client-cert"):
             variables.setdefault("SSL_CLIENT_CERT", os.path.expanduser(certificate))
         if (proxy := self._pip.get("proxy")) and not any(name.upper() in _PROXY_VARIABLES for name in variables):

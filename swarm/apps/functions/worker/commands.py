@@ -88,7 +88,9 @@ class Commands:
                 async with trio.open_nursery() as nursery:
                     if command[0] == uv.find_uv_bin():
                         variables |= await self._start_proxy(proxy, nursery)
-                    exit_code, output = await self._execute(command, growing, {**self.variables, **variables})
+                    variables = {**self.variables, **variables}
+                    variables.pop("UV_COMPILE_BYTECODE", None)  # it can conflict with the command's options
+                    exit_code, output = await self._execute(command, growing, variables)
                     nursery.cancel_scope.cancel()
                     return exit_code, f"{proxy.error}\n{output}".strip()
         except ExceptionGroup as group:  # several connections can reach the cap together
