@@ -10,7 +10,6 @@ import pytest
 
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT
-from tests.plugins.cpu_report import open_task_clock
 
 pytestmark = pytest.mark.slow
 
@@ -116,21 +115,17 @@ def test_a_costly_test_must_be_marked(run_tests):
     assert "add @pytest.mark.slow" in output
 
 
-def test_a_file_is_charged_for_a_process_that_nobody_waits_for(run_tests):
+def test_a_file_is_charged_for_a_server_that_is_still_running(run_tests):
     source = """
-        def test_orphan():
-            exited, running = os.pipe()
+        def test_server():
+            ready, report = os.pipe()
             if os.fork() == 0:
-                if os.fork() == 0:
-                    while time.process_time() < 1.1: ...
+                while time.process_time() < 1.1: ...
+                os.write(report, b"1")
+                time.sleep(2)
                 os._exit(0)
-            os.close(running)
-            os.read(exited, 1)
+            os.read(ready, 1)
     """
     _, output = run_tests(source, "-n1", "--cpu-report")
-    if "CPU time, including subprocesses" not in output:
-        with pytest.raises(OSError, match="Errno") as refusal:
-            open_task_clock()
-        pytest.skip(f"perf_event_open: {refusal.value.strerror}")
     figures = {name: float(seconds) for seconds, name in re.findall(r"([\d.]+) s  (.+)", output)}
-    assert 1 <= figures["test_it.py"] <= figures["total"]
+    assert 1 <= figures["test_it.py"] <= figures["total, without collection"]
