@@ -162,7 +162,7 @@ def test_run_on_an_added_host_resumes_without_options_for_its_files(version, tmp
 
 @pytest.mark.git
 @pytest.mark.sandbox
-def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_path):
+def test_host_gets_the_new_worker_and_keeps_the_programs_environment(tmp_path):
     """The recording has no third-party packages, so the release itself fills this host's cache."""
     home = tmp_path / "on-host"
     interrupt(releases.extract_release("0.6.0", tmp_path / "release"), "0.6.0", home)
@@ -173,7 +173,8 @@ def test_host_gets_the_new_worker_and_keeps_its_packages_and_environment(tmp_pat
     assert "Reused the results of 2 of 5 calls." in resume(home, None)
 
     check_files(home)
-    (worker,) = set(cache.iterdir()) - earlier
+    packages, worker = sorted(set(cache.iterdir()) - earlier)
+    assert (packages / "btclib_secp256k1").is_dir()  # that release signed with another package
     assert f'__version__ = "{swarm.__version__}"' in (worker / "swarm/__init__.py").read_text()
     assert [path.read_text() for path in home.glob(f"{HOST_INPUTS}/*/build-id")] == [build]
 
