@@ -202,8 +202,9 @@ def test_interrupt_ends_the_wait_for_a_thread(caller):
         def work(program):
             threading.Thread(target=linger, args=[program]).start()
 
-        with swarm.Pool(1) as pool:
-            pool.submit(work, os.getpid())
+        if __name__ == "__main__":
+            with swarm.Pool(1) as pool:
+                pool.submit(work, os.getpid())
         """)
     )
     run(caller, "main.py", code=-signal.SIGINT)
@@ -221,8 +222,9 @@ def test_interrupted_call_runs_its_finally_block(caller):
             finally:
                 print("cleaned up")
 
-        with swarm.Pool() as pool:
-            pool.submit(work, os.getpid()).result()
+        if __name__ == "__main__":
+            with swarm.Pool() as pool:
+                pool.submit(work, os.getpid()).result()
         """)
     )
     assert run(caller, "main.py", code=-signal.SIGINT)[0] == "cleaned up\n"

@@ -13,6 +13,7 @@ import itertools
 import json
 import multiprocessing
 import multiprocessing.connection
+import multiprocessing.forkserver
 import os
 import shutil
 import signal
@@ -192,13 +193,23 @@ class Starter:
             is_fork = isinstance(self._server, BaseProcess)
             inherited = (connection, lifeline) if is_fork else ()
             handler = self._interrupt_handler if is_fork else None
-            process: BaseProcess = self._context.Process(
+            process: BaseProcess = _replace_unusable(self._context).Process(
                 target=_run_child, args=(ends, variables, self._initializer, inherited, handler)
             )
             if is_fork:
                 _number_as_sibling(process, self._server, others)
             process.start()
             return process
+
+
+def _replace_unusable(context: Any) -> Any:
+    """Return a context that works. A fork, such as a web server's, cannot use the fork server of its parent."""
+    if context.get_start_method() == "forkserver":
+        try:
+            multiprocessing.forkserver.ensure_running()
+        except ChildProcessError:
+            return multiprocessing.get_context("spawn")
+    return context
 
 
 def _number_as_sibling(process: Any, server: Any, others: Collection[Any]) -> None:
