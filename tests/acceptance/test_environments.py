@@ -13,6 +13,7 @@ import pytest
 import swarm
 from harness.package_index import Index, list_files, write_files
 from harness.scene import PROJECT, until
+from scripts.dev.installer import OTHER_PYTHON
 from swarm.apps.crawler.outputs.car.writer import write_archive
 from swarm.content.calls import CODE_KIND
 from swarm.content.environment import OWN_PYTHON
@@ -279,8 +280,8 @@ def test_a_call_runs_on_the_callers_version_of_python(lab, sandbox):
     options = ("--accept-code-from", "carol", "--sandbox", sandbox)
     worker = lab.start_worker(f"modern-{sandbox}", *options, PATH=f"{prefix}/bin:/usr/bin:/bin")
     lock = lock_package("absent", "0" * 64)
-    lock["packages"][0]["marker"] = "python_version < '3.14'"
-    fields = {"labels": ["python:3.14"], "python": "3.14", "needs_python": True}
+    lock["packages"][0]["marker"] = f"python_version < '{OTHER_PYTHON}'"
+    fields = {"labels": [f"python:{OTHER_PYTHON}"], "python": OTHER_PYTHON, "needs_python": True}
     assert result(run_bundle(lab.connect("carol"), lock=lock, source=ARITHMETIC, **fields)) == [
         14,
         1.0,
@@ -314,8 +315,8 @@ def test_a_worker_that_cannot_download_a_version_uses_its_own_and_stops_offering
     options = ("--accept-code-from", "carol", "--label", "offline", "--max-disk", "10MB")
     worker = lab.start_worker("offline", *options, UV_PYTHON_DOWNLOADS="automatic")
     client = lab.connect("carol")
-    labels = ["offline", "python:3.14"]
-    future = run_bundle(client, labels=["offline"], python="3.14")
+    labels = ["offline", f"python:{OTHER_PYTHON}"]
+    future = run_bundle(client, labels=["offline"], python=OTHER_PYTHON)
     assert client.result(client.task(future.id)).manifest.outcomes[0].environment.python == OWN_PYTHON
     until(lambda: not client.kind_support(CODE_KIND, labels=labels).workers, "the label to be withdrawn")
     worker.process.stop()

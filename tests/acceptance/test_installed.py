@@ -23,7 +23,7 @@ def work(number):
     tile = subprocess.run(f"tiler {number}", shell=True, capture_output=True, text=True).stdout
     return tile, native._speedups.__file__, sys.executable, os.path.islink(f"{sys.prefix}/share/current")
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(pool.map(work, range(2)))
 """
 UNTIL_HELPED = f"""
@@ -35,7 +35,7 @@ def work(number):
     output = subprocess.run("aligner 2> /dev/null", shell=True, capture_output=True, text=True).stdout
     return output + _speedups.__name__, socket.gethostname()
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     deadline = time.monotonic() + {TEST_TIMEOUT_S}
     results = set()
     while len(results) < 2 and time.monotonic() < deadline:
@@ -48,7 +48,7 @@ import multiprocessing, pathlib, subprocess
 def read(scan):
     subprocess.run(["ocr", scan, f"text/{scan.stem}.txt"], check=True)
 
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     pool.map(read, sorted(pathlib.Path("scans").iterdir()))
 """
 
@@ -101,7 +101,7 @@ def look(number):
     return os.popen(f"ls {{sys.prefix}}/share/{{number}}/ 2> /dev/null").read(), native.VERSION
 def has_variable(pid):
     return native and "LD_BIND_NOW" in open(f"/proc/{{pid}}/environ").read()
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(pool.map(has_variable, [1, "self"]), pool.map(look, range({len(links)})))
 """
 
@@ -125,7 +125,7 @@ def list_languages(_):
     return sorted(os.listdir(f"{sys.prefix}/share/ocr"))
 def read(_):
     return os.popen("read-page 2> /dev/null").read()
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print([pool.map(function, [0]) for function in (list_fonts, list_languages, read)])
 """
     write_files(caller.directory, {"pages.py": source})
@@ -147,7 +147,7 @@ def multiply(number):
     if socket.gethostname() == "sandbox":
         os.kill(os.getpid(), signal.SIGILL)
     return 2 * number
-with multiprocessing.Pool(2) as pool:
+with multiprocessing.get_context("fork").Pool(2) as pool:
     print(pool.map(locate, [0]), pool.map(multiply, [21]))
 """
     write_files(caller.directory, {"tuning.py": source})
@@ -166,7 +166,7 @@ def test_a_program_from_conda_is_not_replaced_by_the_workers_own(caller, lab, co
     source = f"""
 import multiprocessing, os
 COMMAND = "factor 6"
-print(multiprocessing.Pool(2).map(lambda n: os.popen({command}).read(), [6]))
+print(multiprocessing.get_context("fork").Pool(2).map(lambda n: os.popen({command}).read(), [6]))
 """
     path = os.pathsep.join([f"{caller.directory}/newer/bin", caller.variables["PATH"]])
 
