@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
-import hashlib
-
-from btclib_secp256k1 import dsa, keys
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 
 class PublicKey:
     def __init__(self, data: bytes) -> None:
-        self._data = keys.reserialize(data, compressed=True)
+        self._key = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256K1(), data)
 
     def format(self) -> bytes:
-        return self._data
+        return self._key.public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
 
     def verify(self, signature: bytes, message: bytes) -> bool:
-        return dsa.verify(hashlib.sha256(message).digest(), self._data, signature, normalize=True)
+        try:
+            self._key.verify(signature, message, ec.ECDSA(SHA256()))
+        except InvalidSignature:
+            return False
+        return True
 
 
 class PrivateKey:

@@ -98,3 +98,21 @@ def test_compose_files_use_valid_settings(variant: str) -> None:
     }
 
     load(RootSettings, {}, environment, prefix=ENV_PREFIX).check()
+
+
+WITHOUT_EXECUTABLE_MEMORY = """
+import ctypes, importlib
+assert ctypes.CDLL(None).prctl(65, *map(ctypes.c_ulong, (1, 0, 0, 0))) == 0  # PR_SET_MDWE, as systemd calls it
+from harness.preloaded import PRELOADED_MODULES
+from swarm.protocol.signing import address_of, recover, sign_digest
+from swarm.system.text.decoding import decode_text
+list(map(importlib.import_module, PRELOADED_MODULES))
+key = bytes(range(32))
+assert recover(key, sign_digest(key, key)) == address_of(key)
+assert decode_text("café".encode("cp1252")) == "café"
+"""
+
+
+@pytest.mark.slow
+def test_the_libraries_of_roots_and_workers_need_no_executable_memory():
+    subprocess.run([sys.executable, "-c", WITHOUT_EXECUTABLE_MEMORY], cwd=Path(__file__).parents[2], check=True)

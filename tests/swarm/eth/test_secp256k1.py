@@ -50,6 +50,13 @@ def test_invalid_signatures_have_no_signer(r, s, parity):
     assert secp256k1.recover_signer(DIGEST, signature) is recover_natively(DIGEST, signature) is None
 
 
+@pytest.mark.parametrize("key", [b"", KEY[:-1], KEY + b"1", bytes(32), ORDER.to_bytes(32)])
+def test_invalid_keys_are_refused(key):
+    for use in (secp256k1.derive_address, lambda key: secp256k1.sign(key, DIGEST)):
+        with pytest.raises(ValueError, match=r"out of range|expected 32 bytes"):
+            use(key)
+
+
 @pytest.mark.parametrize("recipient", [{"to": "0x5FbDB2315678afecb367f032d93F642f64180aa3"}, {}])
 def test_transaction_equals_that_of_eth_account(recipient):
     fields = {"type": 2, "chainId": 1, "nonce": 7, "data": "0x1234", "value": 5, "gas": 90_000, **recipient}
