@@ -37,12 +37,8 @@ STATIC_CHECKS: Final = {
     "locks": "python scripts/lock.py --check",
     "docs": "python scripts/docs.py --check",
 }
+#: The longest come first, so that no core waits for the last one.
 CI_CHECKS: Final = {
-    **STATIC_CHECKS,
-    "types on Windows": "mypy --config-file scripts/dev/mypy_windows.toml",
-    "wheels": "scripts/checks/wheels",
-    "contract": "scripts/contract/test",
-    "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
     "drop-ins on Python 3.11": (
         f"scripts/dev/oldest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
         " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
@@ -50,6 +46,11 @@ CI_CHECKS: Final = {
         " tests/upgrade/test_stored_drop_ins.py tests/acceptance/test_supplied_python.py"
         "::test_one_line_gives_a_sandboxed_worker_that_runs_a_paid_call_on_another_python"
     ),
+    "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
+    **STATIC_CHECKS,
+    "types on Windows": "mypy --config-file scripts/dev/mypy_windows.toml",
+    "wheels": "scripts/checks/wheels",
+    "contract": "scripts/contract/test",
     "drop-ins on Python 3.15": (
         "scripts/dev/newest_python -q -m 'not long and not exhaustive' tests/swarm/content tests/swarm/apps/programs"
         " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"

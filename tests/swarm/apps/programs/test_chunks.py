@@ -4,6 +4,7 @@ import functools
 import json
 import os
 import pickle
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -169,7 +170,7 @@ def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
     (tmp_path / "4.txt").write_text("10")
     values, messages = run(tmp_path, *SWARM, "--resume")
     assert values == [1, 2, 3, 1, 11, 12]
-    assert "Reusing 3 of 6 results;" in messages
+    assert re.search("Reus(ing|ed the results of) 3 of 6 ", messages)  # a slow run gives its total at the end
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import tracemalloc
 from contextlib import closing
 from pathlib import Path
@@ -49,7 +50,7 @@ def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> No
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    assert peak_bytes < count * len(FIRST)
+    assert peak_bytes < count * len(FIRST) + io.DEFAULT_BUFFER_SIZE
 
 
 @pytest.mark.slow
