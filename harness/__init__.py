@@ -2,5 +2,3 @@
 
 This package imports neither ``tests`` nor ``scripts``, and is not part of the wheel.
 """
-
-import swarm.peer  # noqa: F401 -- makes the bundled libp2p importable

@@ -5,6 +5,9 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
+import swarm.peer  # noqa: F401 -- makes the bundled libp2p importable
+
+# isort: split
 from libp2p.bitswap.pb.bitswap_pb2 import Message as BitswapMessage
 from libp2p.identity.identify.pb.identify_pb2 import Identify
 from libp2p.kad_dht.pb.kademlia_pb2 import Message as KadMessage

@@ -8,6 +8,9 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Any
 
+import swarm.peer  # noqa: F401 -- makes the bundled libp2p importable
+
+# isort: split
 import msgspec
 import trio
 from libp2p import new_host

@@ -24,6 +24,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from trio.testing import MockClock
 
+import swarm.peer  # noqa: F401 -- makes the bundled libp2p importable
 from harness.forked_parsers import SERVER_VARIABLE, fork_parsers, running_parser_server
 from harness.services.postgres import Postgres, postgres_cluster
 from harness.unsynced import skip_ledger_syncs

@@ -7,6 +7,9 @@ from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 
+import swarm.peer  # noqa: F401 -- makes the bundled libp2p importable
+
+# isort: split
 import pytest
 import trio
 from libp2p.peer.id import ID
