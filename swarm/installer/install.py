@@ -13,7 +13,6 @@ has added.
 
 from __future__ import annotations
 
-import ensurepip
 import errno
 import hashlib
 import importlib.metadata
@@ -258,6 +257,8 @@ def _check_version(packages: Path) -> None:
 
 
 def _find_pip() -> Path:
+    import ensurepip  # the root imports this module too, and Debian's Python lacks that one
+
     return next(Path(ensurepip.__file__).parent.glob("_bundled/pip-*.whl"))
 
 

@@ -101,7 +101,8 @@ def test_compose_files_use_valid_settings(variant: str) -> None:
 
 
 WITHOUT_EXECUTABLE_MEMORY = """
-import ctypes, importlib
+import ctypes, importlib, sys
+sys.modules["ensurepip"] = sys.modules["tkinter"] = None  # Debian has those in other packages
 assert ctypes.CDLL(None).prctl(65, *map(ctypes.c_ulong, (1, 0, 0, 0))) == 0  # PR_SET_MDWE, as systemd calls it
 from harness.preloaded import PRELOADED_MODULES
 from swarm.protocol.signing import address_of, recover, sign_digest
@@ -114,5 +115,5 @@ assert decode_text("café".encode("cp1252")) == "café"
 
 
 @pytest.mark.slow
-def test_the_libraries_of_roots_and_workers_need_no_executable_memory():
+def test_roots_and_workers_need_no_executable_memory_or_optional_modules():
     subprocess.run([sys.executable, "-c", WITHOUT_EXECUTABLE_MEMORY], cwd=Path(__file__).parents[2], check=True)
