@@ -75,6 +75,7 @@ def test_a_pool_that_shares_objects_stays_here_and_says_why(caller, lab):
         ("script_classes", True),
         ("stuck_call", True),
         pytest.param("template_strings", True, marks=since_3_14),
+        ("bytes_warning", False),
         ("kept_here", False),
         ("library_secret", False),
         ("opaque_setting", False),

@@ -197,7 +197,7 @@ class LocalRecorder(FileRecorder):
                 self._forget_events()
             if not self._budget.is_spent:
                 self._observe(super().note_event, event, args)
-        elif args[0] in (1, "/dev/stdout"):
+        elif not isinstance(args[0], bytes) and args[0] in (1, "/dev/stdout"):  # python -bb forbids that comparison
             self.printing.note_direct_write()
         elif not isinstance(args[0], int) and (args[2] & os.O_APPEND or not self._budget.is_spent):
             flags = args[2]
