@@ -283,7 +283,7 @@ def test_a_call_runs_on_the_callers_version_of_python(lab, sandbox):
     lock["packages"][0]["marker"] = f"python_version < '{OTHER_PYTHON}'"
     fields = {"labels": [f"python:{OTHER_PYTHON}"], "python": OTHER_PYTHON, "needs_python": True}
     assert result(run_bundle(lab.connect("carol"), lock=lock, source=ARITHMETIC, **fields)) == [
-        14,
+        int(OTHER_PYTHON.removeprefix("3.")),
         1.0,
         "Europe/Berlin",
     ]

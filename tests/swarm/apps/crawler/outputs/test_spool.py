@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import tracemalloc
 from contextlib import closing
 from pathlib import Path
@@ -40,7 +39,7 @@ def test_entries_of_earlier_releases_are_downloaded_again(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> None:
-    count = 5_000
+    count = 20_000  # their IDs must outweigh the buffers, which have 128 kB each from Python 3.14
     with closing(Spool(tmp_path, ["run"])) as spool:
         tracemalloc.start()
         try:
@@ -50,12 +49,12 @@ def test_entries_are_sorted_without_being_listed_in_memory(tmp_path: Path) -> No
             _, peak_bytes = tracemalloc.get_traced_memory()
         finally:
             tracemalloc.stop()
-    assert peak_bytes < count * len(FIRST) + io.DEFAULT_BUFFER_SIZE
+    assert peak_bytes < count * len(FIRST)
 
 
 @pytest.mark.slow
 def test_a_resumed_spool_does_not_list_its_tasks_in_memory(tmp_path: Path) -> None:
-    count = 5_000
+    count = 20_000  # their IDs must outweigh the buffers, which have 128 kB each from Python 3.14
     with closing(Spool(tmp_path, ["run"])) as spool:
         for number in range(count):
             spool.add(f"{number:036}", b"row")
