@@ -1,5 +1,6 @@
 """Calls that keep a checkpoint, with real processes."""
 
+import contextlib
 import json
 import os
 import shutil
@@ -54,8 +55,9 @@ def wait_for_start(worker, task, number):
     def find_files():
         for directory in list_checkpoints(worker):
             starts = directory / "files" / "starts"
-            if starts.exists() and starts.read_text() == LINE * number:
-                return starts.parent
+            with contextlib.suppress(FileNotFoundError):  # that of an earlier call may still be there, or just go
+                if task in (directory / "record.json").read_text() and starts.read_text() == LINE * number:
+                    return starts.parent
         return None
 
     files = until(find_files, f"start {number} of the call", guard=[worker.process])
