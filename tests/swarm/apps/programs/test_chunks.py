@@ -2,10 +2,8 @@
 
 import functools
 import json
-import os
 import pickle
 import re
-import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -14,7 +12,7 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from harness.patience import TEST_TIMEOUT_S
+from harness.caller import Caller
 from swarm.apps.programs.guest.layers import CallReader
 from swarm.apps.programs.guest.shared_objects import is_unchanged
 from swarm.apps.programs.pickles.parts import CallPickler, Parts
@@ -131,12 +129,19 @@ runs.Journal.add = lambda self, one: add_record(
 """
 
 
-def run(directory, *command):
-    environment = os.environ | {f"XDG_{name}_HOME": str(directory / ".home") for name in ("CACHE", "DATA", "STATE")}
-    options = {"cwd": directory, "env": environment, "text": True, "timeout": TEST_TIMEOUT_S}
-    done = subprocess.run([*command, "main.py"], capture_output=True, check=False, **options)
-    assert done.returncode == 0, done.stderr
-    return json.loads(done.stdout), done.stderr
+@pytest.fixture
+def run(tmp_path, shared_cache):
+    """Return a function that runs ``main.py`` with a command, and returns its value and its messages."""
+
+    def run(*command, cwd=""):
+        done = caller.run(*command, "main.py", cwd=cwd)
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout), done.stderr
+
+    with Caller(tmp_path, {"HOME": str(tmp_path / ".home"), "XDG_CACHE_HOME": shared_cache}) as caller:
+        caller.activate(sys.prefix)
+        caller.forks = True
+        yield run
 
 
 def create_pickler():
@@ -147,51 +152,51 @@ def create_pickler():
 
 
 @pytest.mark.slow
-def test_the_own_lane_gives_the_values_of_python(tmp_path):
+def test_the_own_lane_gives_the_values_of_python(run, tmp_path):
     (tmp_path / "main.py").write_text(PROGRAM)
-    expected, _ = run(tmp_path, sys.executable)
+    expected, _ = run(sys.executable)
     assert (expected[0]["views"], expected[0]["single"]) == ([33880, 33880], [1, 2, 3])
-    assert run(tmp_path, *SWARM, "--resume")[0] == expected  # this prepares even the shortest calls
-    assert run(tmp_path, *SWARM)[0] == expected
+    assert run(*SWARM, "--resume")[0] == expected  # this prepares even the shortest calls
+    assert run(*SWARM)[0] == expected
 
 
 @pytest.mark.slow
-def test_a_worker_runs_the_hooks_of_results_once_after_the_last_call(tmp_path):
+def test_a_worker_runs_the_hooks_of_results_once_after_the_last_call(run, tmp_path):
     (tmp_path / "main.py").write_text(ON_WORKER)
-    assert run(tmp_path, sys.executable)[0] == 3 * [[1, 3]]
+    assert run(sys.executable)[0] == 3 * [[1, 3]]
 
 
 @pytest.mark.slow
-def test_calls_that_change_a_shared_object_are_reused_only_together(tmp_path):
+def test_calls_that_change_a_shared_object_are_reused_only_together(run, tmp_path):
     (tmp_path / "main.py").write_text(RESUMED)
     for number in range(6):
         (tmp_path / f"{number}.txt").write_text("1")
-    assert run(tmp_path, *SWARM, "--resume")[0] == [1, 2, 3, 1, 2, 3]
+    assert run(*SWARM, "--resume")[0] == [1, 2, 3, 1, 2, 3]
     (tmp_path / "4.txt").write_text("10")
-    values, messages = run(tmp_path, *SWARM, "--resume")
+    values, messages = run(*SWARM, "--resume")
     assert values == [1, 2, 3, 1, 11, 12]
     assert re.search("Reus(ing|ed the results of) 3 of 6 ", messages)  # a slow run gives its total at the end
 
 
 @pytest.mark.slow
-def test_each_reused_result_of_such_a_chunk_is_loaded_once(tmp_path):
+def test_each_reused_result_of_such_a_chunk_is_loaded_once(run, tmp_path):
     (tmp_path / "main.py").write_text(LOADED)
-    run(tmp_path, *SWARM, "--resume")
-    count, messages = run(tmp_path, *SWARM, "--resume")
+    run(*SWARM, "--resume")
+    count, messages = run(*SWARM, "--resume")
     assert count == 24
     assert "Reused the results of 24 of 24 calls." in messages
 
 
 @pytest.mark.slow
-def test_the_chunks_of_an_older_version_run_again(tmp_path):
+def test_the_chunks_of_an_older_version_run_again(run, tmp_path):
     (tmp_path / "main.py").write_text(OLDER_JOURNAL + RESUMED)
     for number in range(5):
         (tmp_path / f"{number}.txt").write_text("1")
     (tmp_path / "5.txt").write_text("0")
-    run(tmp_path, *SWARM, "--resume")
+    run(*SWARM, "--resume")
     (tmp_path / "main.py").write_text(RESUMED)
     (tmp_path / "5.txt").write_text("10")
-    values, messages = run(tmp_path, *SWARM, "--resume")
+    values, messages = run(*SWARM, "--resume")
     assert values == [1, 2, 3, 1, 2, 12]
     assert "No results are reused" in messages
 

@@ -38,9 +38,9 @@ def directory(tmp_path, monkeypatch):
 
 
 @pytest.fixture
-def swarm(directory, tmp_path):
+def swarm(directory, tmp_path, shared_cache):
     def run(*arguments, **variables):
-        variables.update(HOME=str(tmp_path), PATH=os.environ["PATH"])
+        variables.update(HOME=str(tmp_path), PATH=os.environ["PATH"], XDG_CACHE_HOME=shared_cache)
         return subprocess.run(
             [SWARM, *arguments], env=variables, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False
         )

@@ -28,18 +28,19 @@ PRINT_CHOICE = "from swarm.apps.programs.options import parse_options; print(par
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, shared_cache):
     """Return a function that runs a script in an environment with other packages of the names that we use."""
     venv.create(tmp_path / "venv", symlinks=True)
     site = tmp_path / f"venv/lib/python{OWN_PYTHON}/site-packages"
     write_files(site, {f"{name}/__init__.py": "OWNER = 'program'" for name in ("attrs", "msgspec", "packaging")})
+    defaults = {"HOME": str(tmp_path), "PATH": f"{tmp_path}/venv/bin:/usr/bin:/bin", "XDG_CACHE_HOME": shared_cache}
 
     def run(source, *options, exit_code=0, **variables):
         (tmp_path / "main.py").write_text(textwrap.dedent(source))
         done = subprocess.run(
             [SWARM, "python", *options, "main.py"],
             cwd=tmp_path,
-            env={"HOME": str(tmp_path), "PATH": f"{tmp_path}/venv/bin:/usr/bin:/bin", **variables},
+            env=defaults | variables,
             capture_output=True,
             text=True,
             timeout=TEST_TIMEOUT_S,
@@ -166,9 +167,11 @@ def test_a_program_runs_plainly_if_the_cache_cannot_be_written(run, tmp_path):
 
 @pytest.mark.slow
 def test_a_program_runs_plainly_if_the_cache_is_damaged(run, tmp_path):
-    run("")
-    next(tmp_path.glob(".cache/task-swarm/runtimes/*/swarm")).unlink()
-    assert run("raise SystemExit(7)", exit_code=7).count("The program runs as under python, because") == 1
+    cache = tmp_path / "cache"
+    run("", XDG_CACHE_HOME=str(cache))
+    next(cache.glob("task-swarm/runtimes/*/swarm")).unlink()
+    messages = run("raise SystemExit(7)", exit_code=7, XDG_CACHE_HOME=str(cache))
+    assert messages.count("The program runs as under python, because") == 1
 
 
 @pytest.mark.slow

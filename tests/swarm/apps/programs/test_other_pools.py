@@ -1,14 +1,12 @@
 """Under ``swarm python``, other libraries' pools keep their rules, and work that no pool does is named early."""
 
-import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import pytest
 
+from harness.caller import Caller
 from harness.package_index import write_files
-from harness.patience import TEST_TIMEOUT_S
 
 pytestmark = pytest.mark.slow
 
@@ -52,22 +50,15 @@ LOKY = """
 
 
 @pytest.fixture
-def run(tmp_path):
+def run(tmp_path, shared_cache):
     def run(source, *options):
-        write_files(tmp_path, {"main.py": textwrap.dedent(source)})
-        done = subprocess.run(
-            [BIN / "swarm", "python", *options, "main.py"],
-            cwd=tmp_path,
-            env={"HOME": str(tmp_path), "PATH": str(BIN), **LOGIN},
-            capture_output=True,
-            text=True,
-            timeout=TEST_TIMEOUT_S,
-            check=False,
-        )
+        done = caller.run_source(source, *options)
         assert done.returncode == 0, done.stderr
         return done.stdout.splitlines(), " ".join(done.stderr.split())
 
-    return run
+    with Caller(tmp_path, {"HOME": str(tmp_path), "PATH": str(BIN), "XDG_CACHE_HOME": shared_cache, **LOGIN}) as caller:
+        caller.forks = True
+        yield run
 
 
 @pytest.mark.parametrize(

@@ -66,8 +66,8 @@ def test_an_unknown_name_is_missing():
 
 
 @pytest.fixture
-def caller(tmp_path):
-    with Caller(tmp_path, {"HOME": str(tmp_path)}) as user:
+def caller(tmp_path, shared_cache):
+    with Caller(tmp_path, {"HOME": str(tmp_path), "XDG_CACHE_HOME": shared_cache}) as user:
         user.activate(sys.prefix)
         yield user
 

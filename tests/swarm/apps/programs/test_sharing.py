@@ -20,13 +20,20 @@ class Cached(Box):
 """
 
 
-def digest(source):
-    namespace = {"__name__": "__main__"}
-    exec(PRELUDE + source, namespace)  # noqa: S102
-    sharing = Sharing(Snapshot(is_main_pickled=False))
-    sharing.update({Global("__main__", name): namespace[name] for name in "AB"}, None)
-    assert not hasattr(namespace["B"], "is_pickled")
-    return sharing.digest
+@pytest.fixture(scope="module")
+def digest():
+    snapshot = Snapshot(is_main_pickled=False)  # it copies the globals of all test modules, which is slow
+
+    def digest(source):
+        namespace = {"__name__": "__main__"}
+        exec(PRELUDE + source, namespace)  # noqa: S102
+        sharing = Sharing(snapshot)
+        sharing.update({Global("__main__", name): namespace[name] for name in "AB"}, None)
+        assert not hasattr(namespace["B"], "is_pickled")
+        return sharing.digest
+
+    yield digest
+    snapshot.release()
 
 
 @pytest.mark.slow
@@ -50,30 +57,30 @@ def digest(source):
         "type('Settings', (), {'rows': %s})",
     ],
 )
-def test_a_shared_object_differs_from_a_copy(value, holder):
+def test_a_shared_object_differs_from_a_copy(digest, value, holder):
     source = f"A = [{value}]; B = {holder}"
     assert digest(source % "A[0]") == digest(source % "A[0]") != b""
     assert digest(source % "copy.deepcopy(A[0])") == b""
 
 
-def test_it_matters_which_of_some_equal_objects_is_shared():
+def test_it_matters_which_of_some_equal_objects_is_shared(digest):
     assert digest("A = [[], []]; B = A[0]") != digest("A = [[], []]; B = A[1]")
 
 
 @pytest.mark.parametrize("statement", ["other = A.value", "vars(A)"])
-def test_the_rest_of_the_program_makes_no_difference(statement):
+def test_the_rest_of_the_program_makes_no_difference(digest, statement):
     source = "A = Box([[]]); A.parent = A; B = [A.value[0]]\n"
     assert digest(source) == digest(source + statement)
 
 
-def test_other_loggers_make_no_difference():
+def test_other_loggers_make_no_difference(digest):
     source = "import logging; A = [logging.getLogger(), [[[[[[]]]]]]]; B = A[1][0][0][0][0][0]\n"
     assert digest(source) == digest(source + "logging.getLogger(__name__ + '.sharing')") != b""
 
 
-def test_a_view_of_an_array_differs_from_a_copy():
+def test_a_view_of_an_array_differs_from_a_copy(digest):
     assert digest("A = numpy.ones(4); B = A[:2]") != digest("A = numpy.ones(4); B = A[:2].copy()")
 
 
-def test_constants_do_not_count():
+def test_constants_do_not_count(digest):
     assert digest("A = ['text', (1, (2,)), len, Box, Box.__init__, numpy, None]; B = list(A)") == b""

@@ -107,7 +107,7 @@ WRITING |= dict.fromkeys(["initializer", "cached", "memmap", "mapped in C", "dat
 WRITING |= dict.fromkeys(["shared memory", "anonymous"], False)
 
 
-def run(directory, stdout, ways, calls):
+def run(directory, stdout, ways, *, calls, cache):
     """Return the program's lines and its notices."""
     if stdout == "file":
         writer = os.open(directory / "stdout", os.O_WRONLY | os.O_CREAT | os.O_TRUNC)
@@ -115,10 +115,11 @@ def run(directory, stdout, ways, calls):
     else:
         reader, writer = os.pipe() if stdout == "pipe" else pty.openpty()
     programs = Path(sys.executable).parent
+    variables = {"HOME": str(directory), "PATH": f"{programs}:/usr/bin:/bin", "XDG_CACHE_HOME": cache}
     done = subprocess.run(
         [programs / "swarm", "python", "--resume", "main.py", *ways],
         cwd=directory,
-        env={"SWARM_PROCESSES": "1", "HOME": str(directory), "PATH": f"{programs}:/usr/bin:/bin", "CALLS": str(calls)},
+        env={"SWARM_PROCESSES": "1", "CALLS": str(calls), **variables},
         stdout=writer,
         stderr=subprocess.PIPE,
         text=True,
@@ -136,12 +137,12 @@ def run(directory, stdout, ways, calls):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stdout", ["file", "pipe", "terminal"])
-def test_a_resumed_program_has_each_effect_once(tmp_path, stdout):
+def test_a_resumed_program_has_each_effect_once(tmp_path, shared_cache, stdout):
     ways = PRINTING | WRITING if stdout == "file" else PRINTING
     (tmp_path / "main.py").write_text(PROGRAM)
     (tmp_path / "mapped input").write_bytes(bytes(4))
-    run(tmp_path, stdout, ways, 2)
-    (*lines, reused), notices = run(tmp_path, stdout, ways, 4)
+    run(tmp_path, stdout, ways, calls=2, cache=shared_cache)
+    (*lines, reused), notices = run(tmp_path, stdout, ways, calls=4, cache=shared_cache)
     assert [line for line in lines if line != "\xff"] == [f"{way}:{number}" for way in ways for number in range(4)]
     assert lines.count("\xff") == 4
     assert json.loads(reused) == [way for way in ways if ways[way] for _ in range(2)], notices

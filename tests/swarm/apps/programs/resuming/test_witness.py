@@ -1,6 +1,7 @@
-"""What a witness records. It changes its process for good, so each test starts one."""
+"""What a witness records. It changes its process for good, so each test forks one."""
 
 import functools
+import json
 import os
 import subprocess
 import sys
@@ -8,10 +9,33 @@ from types import SimpleNamespace
 
 import pytest
 
+from harness.tied import tied
 from swarm.apps.programs.resuming.contents import Contents
 from swarm.apps.programs.resuming.local_tasks import LocalTasks
 from swarm.apps.programs.resuming.records import Identity, Opened, Started, Witnessed, read_records
 
+#: For each directory that it reads, this runs ``main.py`` in a fork, and answers with the exit status and the output.
+SERVER = """
+import json, os, runpy, sys
+import swarm.apps.programs.guest.witness
+
+for line in sys.stdin:
+    reader, writer = os.pipe()
+    if os.fork() == 0:
+        empty = os.open(os.devnull, os.O_RDONLY)
+        for stream, descriptor in enumerate([empty, writer, writer]):
+            os.dup2(descriptor, stream)
+        for descriptor in (empty, reader, writer):
+            os.close(descriptor)
+        sys.path[0] = line.strip()
+        os.chdir(sys.path[0])
+        runpy.run_path("main.py", run_name="__main__")
+        break
+    os.close(writer)
+    with open(reader) as pipe:
+        output = pipe.read()
+    print(json.dumps([os.wait()[1], output]), flush=True)
+"""
 PROGRAM = """
 import bz2, functools, io, os, pathlib, pickle, shutil, subprocess, sys, tempfile, time, tokenize, traceback
 from os import stat
@@ -26,16 +50,24 @@ with witness.watch_task(("job", {number})), witness.watch_call(0, ()):
 SLOW = "for number in range(200_000): os.access(f'missing{number % 1000}', os.F_OK)"
 
 
+@pytest.fixture(scope="module")
+def server():
+    streams = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen(tied([sys.executable, "-c", SERVER]), text=True, **streams) as process:
+        yield process
+
+
 @pytest.fixture
-def record(tmp_path):
+def record(server, tmp_path):
     def run(*calls, before="", is_resumed=True):
         (tmp_path / "folder").mkdir()
         for name in ("journal", "data", "helper.py", "folder/data"):
             (tmp_path / name).touch()
         tasks = (TASK.format(number=number, call=call) for number, call in enumerate(calls))
         (tmp_path / "main.py").write_text(PROGRAM.format(before=before, is_resumed=is_resumed) + "".join(tasks))
-        done = subprocess.run([sys.executable, "main.py"], cwd=tmp_path, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stderr
+        print(tmp_path, file=server.stdin, flush=True)
+        status, output = json.loads(server.stdout.readline())
+        assert status == 0, output
         with (tmp_path / "journal").open("rb") as file:
             return list(read_records(file))
 
