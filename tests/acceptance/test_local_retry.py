@@ -1,5 +1,6 @@
 """Retrying a job of the local swarm, which has no worker between commands."""
 
+import functools
 import json
 import shlex
 import subprocess
@@ -7,11 +8,10 @@ import sys
 
 import pytest
 
+from harness import preloaded
 from harness.patience import TEST_TIMEOUT_S
 from harness.sites import open_site, reply
 from swarm import Pool
-from swarm.cli.base import run
-from swarm.cli.commands import cli
 
 KILLED_PROGRAM = """
 import os, time, swarm
@@ -32,40 +32,36 @@ with swarm.Pool() as pool:
 
 
 @pytest.fixture
-def swarm(tmp_path, monkeypatch, capsys):
-    def swarm(*arguments):
-        run(cli, arguments, program="swarm")
-        return capsys.readouterr()
-
+def swarm(tmp_path, monkeypatch):
     for name in ("XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"):
         monkeypatch.setenv(name, str(tmp_path))
-    return swarm
+    return functools.partial(preloaded.run, "swarm")
 
 
 @pytest.mark.exhaustive
 def test_retry_prints_the_command_that_fetches_the_pages(swarm):
     with open_site({}) as site:
         swarm("crawl", site.url, "--allow-private", "on")
-    task = json.loads(swarm("ls", "last", "--json").out)
+    task = json.loads(swarm("ls", "last", "--json").stdout)
 
     for reference in (task["id"], "last"):
-        assert f"to fetch the pages, run: swarm watch {task['job']}\n" in swarm("retry", reference).err
+        assert f"to fetch the pages, run: swarm watch {task['job']}\n" in swarm("retry", reference).stderr
 
 
 @pytest.mark.slow
 def test_remedies_work_when_followed_literally(swarm):
     with open_site({"/": reply(b"<h1>Tea</h1>", headers={"Content-Type": "text/html"})}) as site:
-        refused = swarm("crawl", site.url, "-e", "t=h2::text").err
+        refused = swarm("crawl", site.url, "-e", "t=h2::text").stderr
         assert "pass --allow-private to crawl" in refused
         retry = refused.partition("or after swarm ")[2].splitlines()[0].split()
-        watch = swarm(*retry).err.partition("run: swarm ")[2].splitlines()[0].split()
-        watched = swarm(*watch, "--allow-private", "--rate", "0").err
+        watch = swarm(*retry).stderr.partition("run: swarm ")[2].splitlines()[0].split()
+        watched = swarm(*watch, "--allow-private", "--rate", "0").stderr
         assert "address_refused" not in watched
         assert "no page yielded a row" in watched
 
-        empty = swarm("crawl", site.url, "-e", "t=h2::text", "--allow-private", "--rate", "0").err
+        empty = swarm("crawl", site.url, "-e", "t=h2::text", "--allow-private", "--rate", "0").stderr
         trial = shlex.split(empty.partition("debug it with: swarm ")[2].splitlines()[0])
-        assert "no match for t=h2::text" in swarm(*trial).err
+        assert "no match for t=h2::text" in swarm(*trial).stderr
 
 
 @pytest.mark.slow
@@ -79,11 +75,11 @@ def test_nothing_waits_for_the_calls_of_a_program_that_has_ended(swarm):
     assert (result, error) == ("1", "bad operand type for abs(): 'str'")
     assert ["run that program again" in line for line in unfinished] == [True, True]
     for reference in (job, task):
-        assert "the program that ran these calls has ended" in swarm("retry", reference).err
+        assert "the program that ran these calls has ended" in swarm("retry", reference).stderr
     for command in ("watch", "resume"):
-        assert "the program that ran these calls has ended" in swarm(command, job).err
-    assert "run that program again" in swarm("why", task).out
-    assert "bad operand" in swarm("results", job, "--failed").out
+        assert "the program that ran these calls has ended" in swarm(command, job).stderr
+    assert "run that program again" in swarm("why", task).stdout
+    assert "bad operand" in swarm("results", job, "--failed").stdout
 
 
 @pytest.mark.slow
