@@ -19,8 +19,9 @@ def check(*arguments):
     return subprocess.run(tied(script, death_signal=signal.SIGTERM), capture_output=True, text=True, check=False)
 
 
-def test_programs_without_a_login_equal_python():
-    done = check("own-lane", "1-4,7,10")
+@pytest.mark.parametrize("seeds", ["1,3,7", pytest.param("2,4,10", marks=pytest.mark.exhaustive)])
+def test_programs_without_a_login_equal_python(seeds):
+    done = check("own-lane", seeds)
 
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -32,7 +33,9 @@ def compare(caller, program, total_s):
     return found
 
 
-@pytest.mark.parametrize(("seed", "reuses"), [(2, True), (9, False), (83, True)])
+@pytest.mark.parametrize(
+    ("seed", "reuses"), [(2, True), (9, False), pytest.param(83, True, marks=pytest.mark.exhaustive)]
+)
 def test_programs_that_resume_equal_python(caller, seed, reuses):
     """Program 9 empties the log that its calls append to, so they must run again."""
     found = compare(caller, Program(seed, RESUMED), total_s=2)
@@ -40,7 +43,7 @@ def test_programs_that_resume_equal_python(caller, seed, reuses):
     assert bool(found.reused_calls) == reuses, found.messages
 
 
-@pytest.mark.parametrize("seed", [2, 10])
+@pytest.mark.parametrize("seed", [2, pytest.param(10, marks=pytest.mark.exhaustive)])
 def test_programs_that_use_a_worker_equal_python(caller, lab, seed):
     found = compare(caller, Program(seed, BOTH_LANES), total_s=8)
 
