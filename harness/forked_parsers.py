@@ -16,9 +16,11 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from harness.pidfd import pidfd_send_signal
 from harness.tied import make_run_directory, tied
@@ -29,6 +31,7 @@ from swarm.system.process.fast_import import import_lean
 #: The variable with the path of the server's socket.
 SERVER_VARIABLE: Final = "TEST_PARSER_SERVER"
 _MESSAGE_BYTES: Final = 32
+_CHUNK_BYTES: Final = 64 * 1024
 
 
 class _Fork:
@@ -72,11 +75,40 @@ def _start_parser(
     return parser, own_end
 
 
+def _run_parser(command: Sequence[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
+    """Send all requests to a new parser and return its output, as ``subprocess.run`` does."""
+    if not os.environ.get(SERVER_VARIABLE):
+        return subprocess.run(command, **options)  # noqa: PLW1510 -- the options include check
+    deadline = time.monotonic() + options["timeout"]
+    parser, stream = _start_parser(command, options["env"])
+    poller = select.poll()
+    poller.register(stream, select.POLLIN)
+
+    def send() -> None:
+        stream.sendall(options["input"], socket.MSG_NOSIGNAL)
+        stream.shutdown(socket.SHUT_WR)
+
+    output = b""
+    with stream, ThreadPoolExecutor(1) as sender, contextlib.suppress(ConnectionResetError):  # the parser has died
+        sender.submit(send)
+        try:
+            while True:
+                if not poller.poll(max(0, deadline - time.monotonic()) * 1000):
+                    raise subprocess.TimeoutExpired(command, options["timeout"], output)
+                if not (chunk := stream.recv(_CHUNK_BYTES)):
+                    break
+                output += chunk
+        finally:
+            parser.kill()
+            parser.wait(0)
+    return subprocess.CompletedProcess(command, 0, output)
+
+
 def fork_parsers() -> None:
     """Make this process and its forks use the server while ``SERVER_VARIABLE`` is set."""
     from swarm.apps.crawler.parsing import parser_client  # the server must stay as small as a parser
 
-    vars(parser_client)["start_connected"] = _start_parser
+    vars(parser_client).update(start_connected=_start_parser, run=_run_parser)
 
 
 @contextlib.contextmanager
