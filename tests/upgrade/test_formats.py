@@ -9,7 +9,7 @@ import os
 import re
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -36,7 +36,9 @@ HERE = Path(__file__).parent
 MAX_UPTIME_S = 600
 #: The formats that were recorded with ``--exports``.
 WITH_EXPORTS = ("format_4", "format_5", "format_6", "format_7", "format_8")
-PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(("format_3", *WITH_EXPORTS), recorded.LOGIN_CRAWL)}
+#: The formats that were recorded with ``--rpc``.
+WITH_PAYMENTS = ("format_3", *WITH_EXPORTS)
+PAUSED_CRAWLS = {"format_2": recorded.PAUSED_CRAWL, **dict.fromkeys(WITH_PAYMENTS, recorded.LOGIN_CRAWL)}
 
 
 @pytest.fixture(params=PAUSED_CRAWLS)
@@ -119,6 +121,91 @@ def _check_resume(scene: Scene, home: Path, shop: recorded.Shop, release: str, *
     assert not spool.exists()
 
 
+def _read_json_lines(scene: Scene, *arguments: str) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in scene.swarm(*arguments).splitlines()]
+
+
+def _check_rendered_and_paid_jobs(root: Root, home: Path, *options: str) -> None:
+    jobs = {job["name"]: job["id"] for job in _read_json_lines(root.scene, "ls", "--json")}
+    _check_rendered_job(root.scene, jobs["rendered"])
+    _check_paid_jobs(root, home, jobs, *options)
+
+
+def _check_rendered_job(scene: Scene, job: str) -> None:
+    """Check that a rendered job keeps its rows, its DOM and its response."""
+    archive = scene.directory / "app.warc"
+
+    assert [row["title"] for row in _read_json_lines(scene, "results", job)] == ["Rooibos"]
+    assert [row["name"] for row in _read_json_lines(scene, "parse", job, "-e", "name=h1::text")] == ["Rooibos"]
+    scene.swarm("results", job, "-o", str(archive))
+    response, _, dom = archive.read_text().partition("WARC-Type: conversion")
+    assert recorded.APP in response
+    assert "<h1>Rooibos</h1>" in dom
+
+
+def _check_paid_jobs(root: Root, home: Path, jobs: Mapping[str, str], *options: str) -> None:
+    """Check that paid jobs keep their payments, receipts and vouchers."""
+    scene = root.scene
+    worker_data, receipts = home / "data/task-swarm/worker", scene.directory / "receipts.jsonl"
+    worker = json.loads((worker_data / "eth.key").read_text())["address"]
+    payer = json.loads((root.data / "contract.json").read_text())["payer"]
+    for name, titles, is_paid in (
+        ("paid-by-task", recorded.BEFORE_PAUSE, True),
+        ("paid-by-channel", recorded.AFTER_PAUSE, False),
+    ):
+        job = jobs[name]
+        rows = _read_json_lines(scene, "results", job)
+        assert tuple(sorted(row["title"] for row in rows)) == titles
+        for row in rows:
+            task = root.api.task(row["_task"])
+            payment = (task["assignee"], int(task["reward_wei"]), "on_chain" in task, "paid" in task)
+            assert payment == (worker, recorded.REWARD_WEI, True, is_paid)
+        scene.swarm("receipt", "--job", job, "-o", str(receipts))
+        assert re.search(rf"{worker}.* 0\.003 ?eth", scene.swarm("verify", str(receipts), "--signer", payer))
+
+    earned = str(len(recorded.AFTER_PAUSE) * recorded.REWARD_WEI)
+    [channel] = json.loads(run("swarm-root", "channel", "list", "--json", "--data", str(root.data), *options).stdout)
+    assert (channel["worker"], channel["earned_wei"], channel["locked_wei"], channel["redeemed_wei"]) == (
+        worker,
+        earned,
+        earned,
+        "0",
+    )
+    [voucher] = json.loads(run("swarm-worker", "redeem", "--show", "--data", str(worker_data)).stdout)
+    assert (voucher["requester"], voucher["worker"], voucher["cumulative_wei"]) == (payer, worker, earned)
+
+
+def _check_unmined_transaction(home: Path, ledger: str) -> None:
+    """Check that a transaction that is not mined keeps its nonce, its signature and its items."""
+    [pending] = json.loads((home / "unmined.json").read_text())
+    payer = json.loads((home / recorded.ROOT_DATA / "contract.json").read_text())["payer"]
+    engine = open_engine(ledger)
+    migrate(engine)
+
+    backlog = MoneyReader(LedgerReader(engine, hooks=())).backlog(payer, now=0)
+
+    engine.dispose()
+    assert backlog is not None
+    [transaction] = [one for one in backlog.transactions if one.state in (TxState.SIGNED, TxState.SENT)]
+    assert transaction.nonce == int(pending["nonce"], 16) == backlog.sender.next_nonce - 1
+    assert f"0x{transaction.data.hex()}" == pending["input"]
+    assert [f"0x{keccak(attempt.raw).hex()}" for attempt in transaction.attempts] == [pending["hash"]]
+    assert [(item.kind, item.amount_wei) for item in transaction.intents] == [(IntentKind.CREATE, recorded.REWARD_WEI)]
+
+
+def _check_job_archive(root: Root, home: Path) -> None:
+    """Check that a job archive keeps its rows, its pages and its signature."""
+    scene = root.scene
+    archive = str(home / "job.car")
+    signer = root.join_link.rpartition(".")[2]
+
+    assert [row["title"] for row in _read_json_lines(scene, "results", archive)] == list(recorded.BEFORE_PAUSE)
+    names = [row["name"] for row in _read_json_lines(scene, "parse", archive, "-e", "name=h1::text")]
+    assert names == list(recorded.BEFORE_PAUSE)
+    worker = json.loads((home / "data/task-swarm/worker/eth.key").read_text())["address"]
+    assert worker in scene.swarm("verify", archive, "--signer", signer)
+
+
 def test_tasks_in_every_state_survive_on_sqlite(release: str, tmp_path: Path) -> None:
     ledger = str(_unpack(f"{release}.tar.xz", tmp_path) / "ledger.sqlite")
     engine = open_engine(ledger)
@@ -132,10 +219,22 @@ def test_tasks_in_every_state_survive_on_postgresql(release: str, postgres_datab
     check(Snapshot.read(HERE / f"{release}.pgdump.snapshot.jsonl.gz"), postgres_database)
 
 
-def test_crawls_and_schedules_survive_on_sqlite(release: str, scene: Scene) -> None:
+def test_crawls_schedules_payments_and_archives_survive_on_sqlite(release: str, scene: Scene) -> None:
     home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "sqlite"
     skip_downtime(str(home / recorded.ROOT_DATA / "ledger.sqlite"))
-    _check_responses(_start_root(scene, home), home)
+    root = _start_root(scene, home)
+
+    _check_responses(root, home)
+    if release in WITH_PAYMENTS:
+        _check_rendered_and_paid_jobs(root, home)
+    if release in WITH_EXPORTS:
+        _check_job_archive(root, home)
+
+
+@pytest.mark.parametrize("release", WITH_EXPORTS)
+def test_a_transaction_that_is_not_mined_survives_on_sqlite(release: str, tmp_path: Path) -> None:
+    home = _unpack(f"{release}.crawls.tar.xz", tmp_path) / "sqlite"
+    _check_unmined_transaction(home, str(home / recorded.ROOT_DATA / "ledger.sqlite"))
 
 
 def test_local_jobs_have_sizes_and_can_be_deleted(tmp_path: Path) -> None:
@@ -162,123 +261,23 @@ def test_the_same_command_resumes_a_paused_local_crawl(release: str, scene: Scen
 
 
 @pytest.mark.xdist_group("recorded-shop")
-def test_crawls_survive_and_resume_on_postgresql(
+def test_crawls_and_payments_survive_and_a_crawl_resumes_on_postgresql(
     release: str, scene: Scene, shop: recorded.Shop, postgres_database: str
 ) -> None:
     home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "postgresql"
     _restore(home / "ledger.pgdump", postgres_database)
+    if release in WITH_EXPORTS:
+        _check_unmined_transaction(home, postgres_database)
     skip_downtime(postgres_database)
     root = _start_root(scene, home, "--ledger", postgres_database)
+
     _check_responses(root, home)
+    if release in WITH_PAYMENTS:
+        _check_rendered_and_paid_jobs(root, home, "--ledger", postgres_database)
     scene.worker(root, "--allow-private", "on", "--p2p", "off", name="alice", link=root.url)
     _check_resume(scene, home, shop, release)
 
 
-@pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.postgres)])
-def home(request: pytest.FixtureRequest, release: str, scene: Scene) -> Path:
-    return _unpack(f"{release}.crawls.tar.xz", scene.directory) / request.param
-
-
-@pytest.fixture
-def root(request: pytest.FixtureRequest, scene: Scene, home: Path, monkeypatch: pytest.MonkeyPatch) -> Root:
-    if home.name == "postgresql":
-        database = request.getfixturevalue("postgres_database")
-        _restore(home / "ledger.pgdump", database)
-        monkeypatch.setenv("SWARM_ROOT_LEDGER", database)
-    return _start_root(scene, home)
-
-
-def _read_json_lines(scene: Scene, *arguments: str) -> list[dict[str, Any]]:
-    return [json.loads(line) for line in scene.swarm(*arguments).splitlines()]
-
-
-def _find_job(scene: Scene, name: str) -> dict[str, Any]:
-    [job] = [job for job in _read_json_lines(scene, "ls", "--json") if job["name"] == name]
-    return job
-
-
-@pytest.mark.parametrize("release", ["format_3", *WITH_EXPORTS])
-@pytest.mark.usefixtures("root")
-def test_a_rendered_job_keeps_its_rows_dom_and_response(scene: Scene) -> None:
-    job, archive = _find_job(scene, "rendered")["id"], scene.directory / "app.warc"
-
-    assert [row["title"] for row in _read_json_lines(scene, "results", job)] == ["Rooibos"]
-    assert [row["name"] for row in _read_json_lines(scene, "parse", job, "-e", "name=h1::text")] == ["Rooibos"]
-    scene.swarm("results", job, "-o", str(archive))
-    response, _, dom = archive.read_text().partition("WARC-Type: conversion")
-    assert recorded.APP in response
-    assert "<h1>Rooibos</h1>" in dom
-
-
-@pytest.mark.parametrize("release", ["format_3", *WITH_EXPORTS])
-def test_paid_jobs_keep_their_payments_receipts_and_vouchers(scene: Scene, root: Root, home: Path) -> None:
-    worker_data, receipts = home / "data/task-swarm/worker", scene.directory / "receipts.jsonl"
-    worker = json.loads((worker_data / "eth.key").read_text())["address"]
-    payer = json.loads((root.data / "contract.json").read_text())["payer"]
-    for name, titles, is_paid in (
-        ("paid-by-task", recorded.BEFORE_PAUSE, True),
-        ("paid-by-channel", recorded.AFTER_PAUSE, False),
-    ):
-        job = _find_job(scene, name)["id"]
-        rows = _read_json_lines(scene, "results", job)
-        assert tuple(sorted(row["title"] for row in rows)) == titles
-        for row in rows:
-            task = root.api.task(row["_task"])
-            payment = (task["assignee"], int(task["reward_wei"]), "on_chain" in task, "paid" in task)
-            assert payment == (worker, recorded.REWARD_WEI, True, is_paid)
-        scene.swarm("receipt", "--job", job, "-o", str(receipts))
-        assert re.search(rf"{worker}.* 0\.003 ?eth", scene.swarm("verify", str(receipts), "--signer", payer))
-
-    earned = str(len(recorded.AFTER_PAUSE) * recorded.REWARD_WEI)
-    [channel] = json.loads(run("swarm-root", "channel", "list", "--json", "--data", str(root.data)).stdout)
-    assert (channel["worker"], channel["earned_wei"], channel["locked_wei"], channel["redeemed_wei"]) == (
-        worker,
-        earned,
-        earned,
-        "0",
-    )
-    [voucher] = json.loads(run("swarm-worker", "redeem", "--show", "--data", str(worker_data)).stdout)
-    assert (voucher["requester"], voucher["worker"], voucher["cumulative_wei"]) == (payer, worker, earned)
-
-
-@pytest.mark.parametrize("release", WITH_EXPORTS)
-def test_a_transaction_that_is_not_mined_keeps_its_nonce_signature_and_items(
-    home: Path, request: pytest.FixtureRequest
-) -> None:
-    ledger = str(home / recorded.ROOT_DATA / "ledger.sqlite")
-    if home.name == "postgresql":
-        ledger = request.getfixturevalue("postgres_database")
-        _restore(home / "ledger.pgdump", ledger)
-    [pending] = json.loads((home / "unmined.json").read_text())
-    payer = json.loads((home / recorded.ROOT_DATA / "contract.json").read_text())["payer"]
-    engine = open_engine(ledger)
-    migrate(engine)
-
-    backlog = MoneyReader(LedgerReader(engine, hooks=())).backlog(payer, now=0)
-
-    engine.dispose()
-    assert backlog is not None
-    [transaction] = [one for one in backlog.transactions if one.state in (TxState.SIGNED, TxState.SENT)]
-    assert transaction.nonce == int(pending["nonce"], 16) == backlog.sender.next_nonce - 1
-    assert f"0x{transaction.data.hex()}" == pending["input"]
-    assert [f"0x{keccak(attempt.raw).hex()}" for attempt in transaction.attempts] == [pending["hash"]]
-    assert [(item.kind, item.amount_wei) for item in transaction.intents] == [(IntentKind.CREATE, recorded.REWARD_WEI)]
-
-
-@pytest.mark.parametrize("release", WITH_EXPORTS)
-def test_a_job_archive_keeps_its_rows_pages_and_signature(release: str, scene: Scene) -> None:
-    home = _unpack(f"{release}.crawls.tar.xz", scene.directory) / "sqlite"
-    archive = str(home / "job.car")
-    signer = _start_root(scene, home).join_link.rpartition(".")[2]
-
-    assert [row["title"] for row in _read_json_lines(scene, "results", archive)] == list(recorded.BEFORE_PAUSE)
-    names = [row["name"] for row in _read_json_lines(scene, "parse", archive, "-e", "name=h1::text")]
-    assert names == list(recorded.BEFORE_PAUSE)
-    worker = json.loads((home / "data/task-swarm/worker/eth.key").read_text())["address"]
-    assert worker in scene.swarm("verify", archive, "--signer", signer)
-
-
-@pytest.mark.slow
 @pytest.mark.xdist_group("recorded-shop")
 @pytest.mark.parametrize("release", WITH_EXPORTS)
 @pytest.mark.usefixtures("shop")
