@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 from harness.preloaded import run
-from harness.scene import Root, Worker
+from harness.scene import Root, Worker, until
 
 
 def all_have(root: Root, tasks: list[str], flag: str) -> bool:
@@ -22,3 +22,14 @@ def money(worker: Worker, name: str, *options: str, code: int = 0) -> str:
 def earned_wei(worker: Worker) -> int:
     output = json.loads(money(worker, "wallet", "--json"))
     return sum(int(channel["earned_wei"]) for channel in output["channels"])
+
+
+def wait_for_vouchers(root: Root, worker: Worker, total_wei: int) -> None:
+    """Wait until a worker's wallet shows an amount. The log is polled first, because each command costs a process."""
+
+    def has_logged() -> bool:
+        return any(int(event["cumulative_wei"]) >= total_wei for event in worker.process.events("voucher_taken"))
+
+    guard = [root.process, worker.process]
+    until(has_logged, f"a voucher for {total_wei} wei", guard=guard)
+    until(lambda: earned_wei(worker) == total_wei, f"{total_wei} wei in the wallet", guard=guard)

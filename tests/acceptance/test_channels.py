@@ -13,7 +13,7 @@ from harness.payments import REWARD, Paid, paying_on
 from harness.preloaded import run
 from harness.scene import Root, Scene, noop, until
 from harness.services.hardhat import ETHER, Hardhat
-from harness.vouchers import all_have, earned_wei, money
+from harness.vouchers import all_have, earned_wei, money, wait_for_vouchers
 from rendezvous.chain.escrow import decode_channel
 from swarm.eth.calldata import channel_call
 from tests.acceptance.test_paid import check_earnings
@@ -50,7 +50,7 @@ def test_worker_redeems_vouchers_without_the_root(scene: Scene, paid: Paid) -> N
     until(lambda: all_have(root, tasks, "accepted"), "every task to be accepted", guard=[root.process])
     root.kill()  # most likely before the channel is funded
     root.start()
-    until(lambda: earned_wei(alice) == TASKS * REWARD, "the vouchers", guard=[root.process, alice.process])
+    wait_for_vouchers(root, alice, TASKS * REWARD)
     assert all_have(root, tasks, "on_chain")
     assert not any(root.api.task(task).get("paid") for task in tasks)
     check_earnings(root, alice, paid_wei=0, pending_wei=TASKS * REWARD)
@@ -80,7 +80,7 @@ def test_running_worker_accepts_vouchers_once_payments_are_enabled(scene: Scene,
     root.start(*paid.options)
     tasks = submit(root, TASKS)
     until(lambda: all_have(root, tasks, "accepted"), "every task to be accepted", guard=[root.process])
-    until(lambda: earned_wei(alice) == TASKS * REWARD, "the vouchers", guard=[root.process, alice.process])
+    wait_for_vouchers(root, alice, TASKS * REWARD)
 
 
 def test_each_task_is_paid_once_despite_root_crashes(scene: Scene, paid: Paid) -> None:
@@ -94,7 +94,7 @@ def test_each_task_is_paid_once_despite_root_crashes(scene: Scene, paid: Paid) -
         until(partial(all_have, root, submitted, "accepted"), f"wave {wave}", guard=[root.process])
         root.kill()
         root.start()
-    until(lambda: earned_wei(alice) == len(tasks) * REWARD, "the vouchers", guard=[root.process, alice.process])
+    wait_for_vouchers(root, alice, len(tasks) * REWARD)
     paid.ask("hardhat_setBalance", alice.address, hex(ETHER))
     money(alice, "redeem", "--rpc", paid.url, "--yes")  # while the worker is running
     until(lambda: all_have(root, tasks, "paid"), "the ledger to follow", guard=[root.process])

@@ -10,7 +10,7 @@ import pytest
 from harness.payments import REWARD, Paid, paying_on
 from harness.scene import AWAIT_WORKERS, Scene, noop, until
 from harness.services.hardhat import ETHER, Hardhat
-from harness.vouchers import all_have, earned_wei, money
+from harness.vouchers import all_have, money, wait_for_vouchers
 from tests.acceptance.test_away import swarm_root
 from tests.acceptance.test_channels import settled_wei, submit
 from tests.acceptance.test_paid import alerts, settled
@@ -29,14 +29,14 @@ def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> Non
     alice = scene.worker(root, "--p2p", "off", name="alice")
     assert alice.address is not None
     first = submit(root, TASKS)
-    until(lambda: earned_wei(alice) == TASKS * REWARD, "the first vouchers", guard=[root.process])
+    wait_for_vouchers(root, alice, TASKS * REWARD)
     swarm_root("pause", "--why", "migration", "--data", root.data)
     by_voucher = submit(root, TASKS)
     submitted = root.api.submit([noop(more={"reward_wei": str(REWARD)}) for _ in range(TASKS)])
     by_task = [task["id"] for task in submitted["tasks"]]
     swarm_root("backup", scene.directory / "backup", "--data", root.data)
     swarm_root("resume", "--data", root.data)
-    until(lambda: earned_wei(alice) == 2 * TASKS * REWARD, "the vouchers after the backup", guard=[root.process])
+    wait_for_vouchers(root, alice, 2 * TASKS * REWARD)
     until(lambda: settled(root, by_task), "the per-task payments", guard=[root.process])
     before = paid.ether(alice.address)
     assert before == TASKS * REWARD
@@ -51,7 +51,7 @@ def test_restored_root_does_not_repeat_payments(scene: Scene, paid: Paid) -> Non
     until(lambda: settled(second, by_task), "the restored root to detect the payments", guard=[second.process])
     until(lambda: all_have(second, by_voucher, "accepted"), "all to be accepted again", guard=[second.process])
     last = submit(second, TASKS)
-    until(lambda: earned_wei(alice) == 3 * TASKS * REWARD, "the vouchers for new work", guard=[second.process])
+    wait_for_vouchers(second, alice, 3 * TASKS * REWARD)
 
     assert paid.ether(alice.address) == before
     paid.ask("hardhat_setBalance", alice.address, hex(ETHER))  # for gas

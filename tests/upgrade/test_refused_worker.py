@@ -13,7 +13,7 @@ from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD, paying_on
 from harness.scene import PROJECT, Scene, noop, until
 from harness.services.hardhat import ETHER, running_hardhat
-from harness.vouchers import all_have, earned_wei, money
+from harness.vouchers import all_have, money, wait_for_vouchers
 from swarm import __version__
 from tests.upgrade.releases import extract_release
 
@@ -113,7 +113,7 @@ def test_refused_worker_names_its_upgrade_line_and_its_unredeemed_voucher(scene,
     alice = scene.worker(root, "--p2p", "off", name="alice")
     (task,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})], settle="channel")["tasks"]
     until(lambda: all_have(root, [task["id"]], "on_chain"), "the collateral", guard=[root.process])
-    until(lambda: earned_wei(alice) == REWARD, "the voucher", guard=[root.process, alice.process])
+    wait_for_vouchers(root, alice, REWARD)
     alice.process.stop()
     source = scene.directory / "outdated"
     shutil.copytree(PROJECT / "swarm", source / "swarm")
