@@ -16,19 +16,23 @@ from harness.scene import AWAIT_NOBODY, AWAIT_WORKERS, Root, Scene, Worker, noop
 from harness.services.hardhat import Hardhat
 from harness.services.kubo import running_kubo
 from harness.sites import Site, open_site, reply
-from harness.vouchers import earned_wei
+from harness.vouchers import wait_for_vouchers
 from rendezvous.chain.escrow import TaskState
 from rendezvous.ledger.policy.recovery import RecoveryWaits
 from tests.acceptance.test_away import swarm_root
 
-PAGES = 40
+PAGES = 20
 LOCAL = ("--p2p", "off", "--allow-private", "on")
 HTML = {"Content-Type": "text/html"}
 
 
 def build_page(number: int) -> bytes:
-    """Build a page that links to two more, so that a crawl finds most pages after its backup."""
-    links = "".join(f'<a href="/tea/{n}">Tea {n}</a>' for n in (2 * number + 1, 2 * number + 2) if n < PAGES)
+    """Build a page that links to two more, so that a crawl finds most pages after its backup.
+
+    The last pages link to the first ones. Without links they would have another layout, and the root might ask a second
+    worker to fetch a page whose layout only one worker has seen.
+    """
+    links = "".join(f'<a href="/tea/{n % PAGES}">more</a>' for n in (2 * number + 1, 2 * number + 2))
     script = f"<script>document.body.insertAdjacentHTML('beforeend', '<b>{number} g</b>')</script>"
     return reply(f"<body><h1>Tea {number}</h1>{links}{script}".encode(), headers=HTML)
 
@@ -101,7 +105,7 @@ def swarm(scene: Scene, paid: Paid, needs_kubo: None) -> Iterator[Swarm]:
 
 
 def budget(settle: str) -> tuple[str, ...]:
-    return "--reward", "0.001eth", "--budget", "0.04eth", "--settle", settle
+    return "--reward", "0.001eth", "--budget", "0.02eth", "--settle", settle
 
 
 def pay_out(swarm: Swarm, paid: Paid, job: str, *workers: Worker) -> list[int]:
@@ -115,7 +119,7 @@ def pay_out(swarm: Swarm, paid: Paid, job: str, *workers: Worker) -> list[int]:
 def test_vouchers_of_a_late_worker_are_not_paid_twice(swarm: Swarm, paid: Paid) -> None:
     alice = swarm.scene.worker(swarm.root, *LOCAL, "--keep-results", "off", name="alice")
     job = swarm.start_job("crawl", *budget("channel"))
-    swarm.wait(lambda: earned_wei(alice) == PAGES * REWARD, "alice's vouchers")
+    wait_for_vouchers(swarm.root, alice, PAGES * REWARD)
     alice.process.stop()
     swarm.restore(AWAIT_NOBODY)
     swarm.wait(lambda: "recovery_waits" in swarm.list_alerts(), "the start of the recovery")
@@ -125,10 +129,11 @@ def test_vouchers_of_a_late_worker_are_not_paid_twice(swarm: Swarm, paid: Paid) 
     unpaid = swarm.root.api.submit([noop()])["job"]
     assert swarm.root.api.wait_done(unpaid)["counts"] == {"completed": 1}
     assert swarm.root.api.job(job)["counts"] == {"pending": 1}
-    assert swarm.list_alerts() == {"recovery_waits", "sender_stopped"}
+    swarm.wait(lambda: swarm.list_alerts() == {"recovery_waits", "sender_stopped"}, "both alerts")
+    swarm.wait(lambda: swarm.read_report()["is_chain_read"], "the contract's events")
     report = swarm.command("recovery")
-    assert f"{alice.address} may hold vouchers for 0.04eth" in report
-    assert "Resuming now can cost up to 0.04eth" in report
+    assert f"{alice.address} may hold vouchers for 0.02eth" in report
+    assert "Resuming now can cost up to 0.02eth" in report
     assert f"\n  swarm-root recovery resume --data {swarm.root.data}\n" in report
 
     alice.start()
@@ -153,9 +158,9 @@ def test_escrow_is_offered_again_only_at_a_stated_cost_and_unknown_escrow_is_rel
 
     swarm.wait_until_paid(job)
     swarm.wait(lambda: swarm.read_report()["is_chain_read"], "the contract's events")
-    refused = run("swarm-root", "recovery", "resume", "--max-cost", "0.039eth", "--data", str(swarm.root.data))
-    assert (refused.returncode, "resuming can cost 0.04eth" in refused.stderr) == (2, True)
-    assert "0.05eth in escrow for 10 tasks" in swarm.command("recovery", "resume", "--max-cost", "0.04eth")
+    refused = run("swarm-root", "recovery", "resume", "--max-cost", "0.019eth", "--data", str(swarm.root.data))
+    assert (refused.returncode, "resuming can cost 0.02eth" in refused.stderr) == (2, True)
+    assert "0.05eth in escrow for 10 tasks" in swarm.command("recovery", "resume", "--max-cost", "0.02eth")
     swarm.finish(job)
     swarm.wait_until_paid(job)
     assert [paid.ether(worker.address) for worker in (alice, bob)] == [PAGES * REWARD] * 2
@@ -182,8 +187,8 @@ def test_restored_root_names_the_missing_payment_option(swarm: Swarm, paid: Paid
 def test_rendered_pages_without_a_voucher_are_paid_to_the_worker_that_fetched_them(swarm: Swarm, paid: Paid) -> None:
     rendering = (*LOCAL, "--render", "on", "--render-tabs", "1")
     bob = swarm.scene.worker(swarm.root, *rendering, "--max-unpaid", "8", name="bob")
-    job = swarm.start_job("submit", *budget("channel"), "--render", "always", "-e", "weight=b::text")
     paid.ask("evm_setIntervalMining", 0)  # so that his collateral never becomes final
+    job = swarm.start_job("submit", *budget("channel"), "--render", "always", "-e", "weight=b::text")
     swarm.wait(lambda: bob.process.events("work_unpaid"), "bob to stop at --max-unpaid")
     swarm.wait(lambda: "active" not in swarm.root.api.job(job)["counts"], "bob's last results")
     accepted = {task["id"] for task in swarm.root.api.tasks_of(job) if task["status"] == "completed"}
@@ -197,7 +202,7 @@ def test_rendered_pages_without_a_voucher_are_paid_to_the_worker_that_fetched_th
     tasks = Counter(assignees.values())
     assert pay_out(swarm, paid, job, alice, bob) == [tasks[alice.address], tasks[bob.address]]
     # A voucher that had to wait for its collateral arrives with a later poll.
-    swarm.wait(lambda: earned_wei(bob) == tasks[bob.address] * REWARD, "bob's last voucher")
+    wait_for_vouchers(swarm.root, bob, tasks[bob.address] * REWARD)
     assert swarm.count_fetches() == {1}
 
 
