@@ -36,8 +36,9 @@ def test_pages_in_progress_during_outage_are_fetched_once(scene: Scene) -> None:
         def fetched() -> list[str]:
             return [path for path in site.paths if path != "/robots.txt"]
 
-        root = scene.root("--allow-private", "on", "--host-rate", "0", "--first-lease", str(LEASE_S))
-        alice, bob = scene.workers(root, "--allow-private", "on", "--slots", "4", names=("alice", "bob"))
+        options = ("--allow-private", "on", "--p2p", "off")
+        root = scene.root(*options, "--host-rate", "0", "--first-lease", str(LEASE_S))
+        alice, bob = scene.workers(root, *options, "--slots", "4", names=("alice", "bob"))
         tasks = [
             {"kind": "scrape", "urls": [f"{site.url}/{n}"], "spec": {"extract": {"tea": "h1::text"}}}
             for n in range(PAGES)

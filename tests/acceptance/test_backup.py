@@ -111,13 +111,13 @@ def test_a_running_crawl_and_a_new_worker_wait_for_the_confirmation(scene: Scene
     data = scene.directory / "second-data"
     with open_site({"/": reply(b"<h1>Tea</h1>")}) as site:
         root = scene.root(*options)
-        crawl = scene.start("crawl", [*command("swarm"), "crawl", site.url, "--extract", "tea=h1::text"])
+        crawl = scene.start("crawl", ["swarm", "crawl", site.url, "--extract", "tea=h1::text"])
         until(lambda: root.api.call("GET", "/v1/jobs").ok()["items"], "the job", guard=[crawl])
         swarm_root("backup", scene.directory / "backup", "--data", root.data)
         root.kill()
         swarm_root("restore", scene.directory / "backup", "--data", data)
         scene.root(*options, name="second", port=root.port, waits=AWAIT_NOBODY)
-        argv = [*command("swarm-worker"), root.join_link, *options, "--data", str(scene.directory / "late")]
+        argv = ["swarm-worker", root.join_link, *options, "--data", str(scene.directory / "late")]
         worker = scene.start("late", argv)
 
         until(lambda: "this key is suspended" in " ".join(crawl.tail().split()), "the reason", guard=[crawl])

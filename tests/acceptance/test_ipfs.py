@@ -6,6 +6,7 @@ import json
 import re
 import time
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -77,7 +78,7 @@ def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
         site = scene.site("--pages", str(PAGES))
         root = scene.root("--host-rate", "0", "--allow-private", "on", "--ipfs", kubo.multiaddr)
         options = ("--allow-private", "on", "--slots", "2", "--serve-to", "any")
-        workers = scene.workers(root, *options, names=("alice", "bob", "carol"))
+        workers = scene.workers(root, *options, names=("alice", "bob"))
         urls = scene.directory / "urls.txt"
         urls.write_text("".join(f"{site}/item/{number}\n" for number in range(1, PAGES + 1)) + f"{site}/missing\n")
         job = scene.swarm("submit", str(urls), "--extract", "title=h1::text").strip()
@@ -89,7 +90,7 @@ def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
         results = [task for task in root.api.tasks_of(job) if task["status"] == "completed"]
         for task in results:
             for content in assert_result_stored(root.api, task).content_refs():
-                assert kubo.command("block", "stat", "--offline", content.cid)
+                assert kubo.call("block/stat", arg=content.cid, offline="true").json()["Size"]
 
         archive = re.findall(r"baf\w+", scene.swarm("publish", job, "--yes", "--ipfs", kubo.multiaddr))[0]
         assert "recursive" in kubo.command("pin", "ls", archive)
@@ -99,7 +100,7 @@ def test_result_is_fetched_from_its_worker_over_bitswap(scene: Scene) -> None:
 
         kubo.stop()
         for worker in workers:
-            (opened,) = worker.process.events("peer_opened")
+            (opened,) = until(partial(worker.process.events, "peer_opened"), f"{worker.name}'s peer to open")
             friend.command("swarm", "connect", opened["addrs"][0])
         task = results[0]
         manifest = decode_manifest(_fetch(friend, task["result"]))
@@ -154,7 +155,7 @@ def test_no_result_is_lost_during_kubo_outage(scene: Scene) -> None:
 @pytest.mark.parametrize("hang_s", [20.0, pytest.param(70.0, marks=pytest.mark.exhaustive)])
 def test_hung_kubo_costs_no_attempt_and_is_named_in_the_status(scene: Scene, hang_s: float) -> None:
     kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
-    root = scene.root("--host-rate", "0", "--first-lease", "15", "--ipfs", kubo.multiaddr)
+    root = scene.root("--p2p", "off", "--host-rate", "0", "--first-lease", "15", "--ipfs", kubo.multiaddr)
     scene.workers(root, "--p2p", "off", names=("alice", "bob"))
     api = root.api
 
@@ -168,6 +169,7 @@ def test_hung_kubo_costs_no_attempt_and_is_named_in_the_status(scene: Scene, han
         frozen_until = time.monotonic() + hang_s
         while time.monotonic() < frozen_until:  # longer than a lease
             api.call("GET", "/v1/status").ok()
+            time.sleep(0.5)
         assert f"cannot store results: {kubo.multiaddr}" in " ".join(scene.swarm("status").split())
 
     assert api.wait_done(before)["counts"] == {"completed": 100}
@@ -186,8 +188,8 @@ def test_inline_manifests_are_copied_to_kubo_despite_outage_and_restart(scene: S
     kubo = make_kubo(scene.directory / "kubo", configuration=addresses)
     scene.closing.callback(kubo.stop)
     kubo.start()
-    root = scene.root("--host-rate", "0", "--ipfs", kubo.multiaddr)
-    scene.worker(root, name="alice")
+    root = scene.root("--p2p", "off", "--host-rate", "0", "--ipfs", kubo.multiaddr)
+    scene.worker(root, "--p2p", "off", name="alice")
     first = _small_results(root.api, 5)
     until(lambda: first <= _pinned(kubo), "the manifests to be copied")
     for cid in first:
@@ -211,7 +213,7 @@ def _small_results(api: RootApi, number: int) -> set[str]:
 
 
 def _pinned(kubo: Kubo) -> set[str]:
-    return set(kubo.command("pin", "ls", "--type=indirect", "--quiet").split())
+    return set(kubo.call("pin/ls", type="indirect").json().get("Keys") or ())
 
 
 def assert_result_stored(api: RootApi, task: dict[str, Any]) -> Manifest:

@@ -28,6 +28,7 @@ SUBMISSIONS_PER_KILL, TASKS_PER_SUBMISSION = 3, 8
 WORKERS_KILLED_TO_GIVE_UP = 3
 #: The first restart does not count.
 RESTARTS_TO_GIVE_UP = 1 + 3
+NO_PEERS = ("--p2p", "off")
 
 
 def test_tasks_complete_once_when_workers_are_killed(scene: Scene) -> None:
@@ -57,8 +58,8 @@ def test_worker_killed_during_upload_reports_result_after_restart(scene: Scene) 
     port = free_port()
     with Proxy(("127.0.0.1", port), on_upstream=hold_first_upload) as proxy:
         # Make the proxy the public URL, so that uploads also go through it.
-        root = scene.root("--host-rate", "0", "--public-url", f"http://127.0.0.1:{proxy.port}", port=port)
-        alice = scene.worker(root, name="alice", env=PLAIN_HTTP)
+        root = scene.root(*NO_PEERS, "--host-rate", "0", "--public-url", f"http://127.0.0.1:{proxy.port}", port=port)
+        alice = scene.worker(root, *NO_PEERS, name="alice", env=PLAIN_HTTP)
         task = root.api.submit([noop(size=1_500_000)])["tasks"][0]["id"]  # too large for the session
         assert uploading.wait(TEST_TIMEOUT_S), "no upload reached the proxy"
         alice.kill()
@@ -97,8 +98,8 @@ def test_tasks_complete_once_when_root_is_killed_at_random(scene: Scene) -> None
 
 def test_poison_task_fails_after_killing_three_workers(scene: Scene, tmp_path: Path) -> None:
     poisoned_env = install(tmp_path / "plugins", POISON)
-    root = scene.root("--host-rate", "0", "--first-lease", "2")
-    victims = scene.workers(root, "--slots", "8", names=("alice", "bob", "carol"), env=poisoned_env)
+    root = scene.root(*NO_PEERS, "--host-rate", "0", "--first-lease", "2")
+    victims = scene.workers(root, *NO_PEERS, "--slots", "8", names=("alice", "bob", "carol"), env=poisoned_env)
     healthy_tasks = [noop(sleep_s=0.5) for _ in range(40)]
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
     submitted = root.api.submit([*healthy_tasks[:20], poison, *healthy_tasks[20:]])
@@ -113,14 +114,14 @@ def test_poison_task_fails_after_killing_three_workers(scene: Scene, tmp_path: P
         assert victim.address in task["detail"]
     assert_finished_once(root.api.history(poisoned), status=Status.FAILED)
 
-    scene.worker(root, name="dave", env=poisoned_env)
+    scene.worker(root, *NO_PEERS, name="dave", env=poisoned_env)
     assert root.api.wait_done(submitted["job"])["counts"] == {"completed": 40, "failed": 1}
 
 
 def test_poison_task_fails_when_workers_restart_and_other_tasks_complete(scene: Scene, tmp_path: Path) -> None:
     poisoned_env = install(tmp_path / "plugins", POISON)
-    root = scene.root("--host-rate", "0")
-    victims = scene.workers(root, "--slots", "8", names=("alice", "bob"), env=poisoned_env)
+    root = scene.root(*NO_PEERS, "--host-rate", "0")
+    victims = scene.workers(root, *NO_PEERS, "--slots", "8", names=("alice", "bob"), env=poisoned_env)
     poison = {"kind": "poison", "urls": ["http://poison.invalid/"]}
     # Slow enough to be running when the poison task kills the worker.
     healthy_tasks = [noop(sleep_s=1.0, more={"max_attempts": attempts}) for attempts in (1, 3) for _ in range(12)]

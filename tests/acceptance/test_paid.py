@@ -222,7 +222,7 @@ def test_chain_state_loss_stops_payments_until_a_reset(scene: Scene, tmp_path: P
         assert "as of block" not in root.api.read_page("/money")
 
         (held,) = root.api.submit([noop(more={"reward_wei": str(REWARD)})])["tasks"]
-        until(lambda: "the alert chain_lost" in show_screen(root, "why", held["id"]), "the reason for the wait")
+        until(lambda: "the alert chain_lost" in " ".join(scene.swarm("why", held["id"]).split()), "the reason to wait")
         view = root.api.task(later["id"])
         assert (view.get("on_chain"), view.get("paid")) == (None, None)
         assert nonce(paid) == 0

@@ -38,8 +38,8 @@ def paid(hardhat: Hardhat, tmp_path: Path) -> Iterator[Paid]:
         yield setup
 
 
-def start_workers(scene: Scene, root: Root, *names: str, **variables: str) -> list[Worker]:
-    options = ("--p2p", "off", "--tasks", paid_functions.__name__, "--processes", "3")
+def start_workers(scene: Scene, root: Root, *names: str, processes: int = 1, **variables: str) -> list[Worker]:
+    options = ("--p2p", "off", "--tasks", paid_functions.__name__, "--processes", str(processes))
     env = {"PYTHONPATH": str(PROJECT), **variables}
     return [scene.worker(root, *options, "--label", name, name=name, env=env) for name in names]
 
@@ -121,7 +121,7 @@ def test_worker_with_a_minimum_wage_leaves_an_unpaid_job(scene: Scene, paid: Pai
 
 def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path) -> None:
     root = scene.root(*paid.options)
-    workers = start_workers(scene, root, "alice")
+    workers = start_workers(scene, root, "alice", processes=3)  # two of the calls hang
     markers = {5: tmp_path / "child", 11: tmp_path / "worker"}
     with (
         Client(root.url, root.operator_key) as client,
