@@ -187,6 +187,12 @@ def pytest_collection() -> Generator[None, object, object]:
         gc.enable()
 
 
+def pytest_runtest_logreport(report: pytest.TestReport) -> None:
+    """In CI, show each failure at once, because a run that reaches the time limit prints no summary."""
+    if report.failed and os.environ.get("CI") == "true" and "PYTEST_XDIST_WORKER" not in os.environ:
+        print(f"\nFAILED {report.nodeid}", *report.longreprtext.splitlines()[-20:], sep="\n", flush=True)
+
+
 def _is_async(test: object) -> bool:
     """Return whether a test is a coroutine function, looking through Hypothesis's ``given``."""
     given = getattr(test, "hypothesis", None)
