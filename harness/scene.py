@@ -32,8 +32,8 @@ T = TypeVar("T")
 
 POLL_S = 0.02
 #: The polling interval grows to this fraction of the time waited, which leaves CPU time for the processes under test.
-POLL_FRACTION = 0.05
-MAX_POLL_S = 0.2
+POLL_FRACTION = 0.1
+MAX_POLL_S = 0.4
 TAIL_LINES = 60
 #: A worker's exit code if it cannot reach the root.
 EXIT_UNREACHABLE = 3
