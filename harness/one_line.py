@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import shutil
 import subprocess
 import sys
 import tomllib
+import zipfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 from uv import find_uv_bin
 
 from harness.scene import PROJECT
 from harness.tied import make_run_directory
-from swarm.installer.install import SOURCE_PACKAGES
+from rendezvous.api.installer.python import read_builds
+from swarm.installer.install import _DEPENDENCIES, SOURCE_PACKAGES, _hash_dependencies
 from swarm.installer.python import WORKER_PYTHON
 from swarm.system.downloads.files import ensure_wheel, name_file
 
@@ -30,6 +34,19 @@ PROGRAMS = (
 )
 HOME_NAME = "Zoë d'Été $HOME"
 INSTALLATION = ".local/share/task-swarm/worker-program"
+WORKER_LOCK = "swarm/installer/worker.txt"
+
+
+def _run_uv_pip(*arguments: str | Path, platform: str, python: str = WORKER_PYTHON) -> str:
+    """Run ``uv pip`` with pip's index and the installer's rules for wheels, and return its output."""
+    command = [find_uv_bin(), "pip", *arguments, "--no-deps"]
+    command += ["--only-binary=:all:", *(f"--no-binary={name}" for name in SOURCE_PACKAGES)]
+    command += [f"--python-platform={platform}", f"--python-version={python}", f"--python={sys.executable}"]
+    command += ["--system-certs", "--no-python-downloads", "--quiet"]
+    environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": "14.0"}
+    if index := os.environ.get("PIP_INDEX_URL"):
+        environment["UV_DEFAULT_INDEX"] = index
+    return subprocess.check_output(command, cwd=PROJECT, env=environment, text=True)
 
 
 def resolve_locks(platform: str, *locks: str, python: str = WORKER_PYTHON) -> list[dict[str, Any]]:
@@ -37,14 +54,9 @@ def resolve_locks(platform: str, *locks: str, python: str = WORKER_PYTHON) -> li
 
     This fails if a package would need a compiler there.
     """
-    command = [find_uv_bin(), "pip", "compile", *(f"swarm/installer/{lock}.txt" for lock in locks), "--no-deps"]
-    command += ["--only-binary=:all:", *(f"--no-binary={name}" for name in SOURCE_PACKAGES), "--format=pylock.toml"]
-    command += [f"--python-platform={platform}", f"--python-version={python}", f"--python={sys.executable}"]
-    command += ["--system-certs", "--no-python-downloads", "--quiet"]
-    environment = os.environ | {"MACOSX_DEPLOYMENT_TARGET": "14.0"}
-    if index := os.environ.get("PIP_INDEX_URL"):
-        environment["UV_DEFAULT_INDEX"] = index
-    packages = tomllib.loads(subprocess.check_output(command, cwd=PROJECT, env=environment, text=True))["packages"]
+    paths = [f"swarm/installer/{lock}.txt" for lock in locks]
+    output = _run_uv_pip("compile", *paths, "--format=pylock.toml", platform=platform, python=python)
+    packages = tomllib.loads(output)["packages"]
     return [package["wheels"][0] if "wheels" in package else package["sdist"] for package in packages]
 
 
@@ -56,6 +68,15 @@ def copy_packages(files: list[dict[str, Any]], directory: Path) -> None:
 
     with ThreadPoolExecutor(8) as threads:
         list(threads.map(copy, files))
+
+
+def _hash_worker_dependencies() -> bytes:
+    """Return the digest that the installer computes in the Python that the line has unpacked."""
+    wheel: Any = io.BytesIO()
+    with zipfile.ZipFile(wheel, "w") as archive:
+        archive.write(PROJECT / WORKER_LOCK, WORKER_LOCK)
+    with mock.patch.object(sys, "base_prefix", f"python-{read_builds()['linux-64'].sha256[:12]}"):
+        return _hash_dependencies(wheel)
 
 
 class NewMachine:
@@ -95,6 +116,21 @@ class NewMachine:
         os.chown(self.home, USER_ID, USER_ID)
         user = ("setpriv", f"--reuid={USER_ID}", f"--regid={USER_ID}", "--clear-groups", "--pdeathsig=KILL")
         return [*user, *self.build_command(f"exec {line}")]
+
+    @contextlib.contextmanager
+    def lend_dependencies(self) -> Iterator[None]:
+        """Let the line copy the worker's dependencies from an earlier version, instead of running pip.
+
+        That version has only a ``.pth`` file, so all later ones share one copy of the packages and their bytecode.
+        """
+        shared = self.home.with_name("dependencies")
+        _run_uv_pip("install", "-r", WORKER_LOCK, "--target", shared, platform="x86_64-manylinux_2_28")
+        earlier = self.installation / "packages-earlier"
+        earlier.mkdir(parents=True)
+        (earlier / "dependencies.pth").write_text(f"{shared}\n")
+        (earlier / _DEPENDENCIES).write_bytes(_hash_worker_dependencies())
+        yield
+        shutil.rmtree(earlier)
 
     def list_files(self) -> list[Path]:
         return [path for path in self.home.rglob("*") if not path.is_dir()]

@@ -17,7 +17,7 @@ import httpx
 import psutil
 import pytest
 
-from harness.one_line import NewMachine, copy_packages, new_machine, resolve_locks
+from harness.one_line import NewMachine, new_machine
 from harness.patience import TEST_TIMEOUT_S
 from harness.payments import REWARD, paying_on
 from harness.preloaded import run
@@ -39,6 +39,7 @@ ROOT_OPTIONS = ("--p2p", "off", "--allow-private", "on", "--host-rate", "0", *LO
 OPTIONS = ("--p2p", "off", "--allow-private", "on", "--auto-update", "--update-delay", "1s", *LONG_FETCH)
 #: Edits of a release: a file, a text in it, and its replacement.
 Edit = tuple[str, str, str]
+NEW_VERSION = ("swarm/__init__.py", f'"{__version__}"', f'"{NEW}"')
 NEW_PROTOCOL = ("swarm/protocol/versions.py", f'Final = "{PROTOCOL_RELEASE}"', f'Final = "{NEW}"')
 UNSIGNED = ("rendezvous/api/installer/routes.py", "server.publisher.charter.seed", "bytes(32)")
 OLDER = ("rendezvous/api/installer/scripts.py", "{VERSION_COMMENT}{__version__}", "{VERSION_COMMENT}0.0.1")
@@ -57,6 +58,7 @@ SLOW = (
     "    if not start(watch=wait_for_trial)",
     f"{_WAIT}    if not start(watch=wait_for_trial)",
 )
+EDITS = (NEW_VERSION, NEW_PROTOCOL, UNSIGNED, OLDER, ALTERED, BROKEN, CRASHES, SLOW)
 #: A stand-in for systemd. As with ``Type=notify``, a start fails if the program exits before it is ready.
 SYSTEMCTL = r"""PATH=/usr/bin:/bin; cd "$HOME"
 is_running() { [ -e pid ] && grep -qs . "/proc/$(cat pid)/cmdline"; }
@@ -75,12 +77,15 @@ def build_line(root: Root) -> str:
 
 @pytest.fixture(scope="module")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NewMachine]:
-    """A machine on which the line has installed this version. Its home is kept as ``original``."""
+    """A machine on which the line has installed this version. Its home is kept as ``original``.
+
+    ``test_installer`` has a first installation with pip.
+    """
     with new_machine() as machine, Scene(tmp_path_factory.mktemp("first-root")) as scene:
-        copy_packages(resolve_locks("x86_64-manylinux_2_28", "worker", "build"), machine.index)
         root = scene.root(*ROOT_OPTIONS)
-        installer = scene.start("line", machine.build_command(f"{build_line(root)} --version"))
-        assert installer.wait(TEST_TIMEOUT_S) == 0, installer.tail()
+        with machine.lend_dependencies():
+            installer = scene.start("line", machine.build_command(f"{build_line(root)} --version"))
+            assert installer.wait(TEST_TIMEOUT_S) == 0, installer.tail()
         root.kill()
         machine.add_program("systemctl", SYSTEMCTL)
         machine.home.rename(machine.home.with_name("original"))
@@ -152,10 +157,12 @@ def upgrade(scene: Scene, root: Root, *edits: Edit) -> None:
     """Replace a root with a later release of this checkout."""
     root.kill()
     source = scene.directory / "release"
-    shutil.rmtree(source, ignore_errors=True)
-    for package in ("swarm", "rendezvous"):
-        shutil.copytree(PROJECT / package, source / package)
-    for name, old, new in [("swarm/__init__.py", f'"{__version__}"', f'"{NEW}"'), *edits]:
+    if not source.exists():
+        for package in ("swarm", "rendezvous"):
+            shutil.copytree(PROJECT / package, source / package)
+    for name, _, _ in EDITS:  # undo those of the last release
+        shutil.copy2(PROJECT / name, source / name)
+    for name, old, new in (NEW_VERSION, *edits):
         text = (source / name).read_text()
         assert text.count(old) == 1, name
         (source / name).write_text(text.replace(old, new))
@@ -219,7 +226,7 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
     hardhat = scene.closing.enter_context(running_hardhat())
     paid = scene.closing.enter_context(paying_on(hardhat, scene.directory))
     kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
-    root = scene.root(*paid.options, "--allow-private", "on", "--ipfs", kubo.multiaddr, *LONG_LEASE)
+    root = scene.root(*paid.options, *ROOT_OPTIONS, "--ipfs", kubo.multiaddr)
     secret = f"{hardhat.url}/?token=very-secret"
     names = ("ada", "bob", "eve")
     owners = [Owner(scene, machine, root, name, "--label", name, "--rpc", secret) for name in names]
