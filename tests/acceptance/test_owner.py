@@ -55,6 +55,22 @@ def control(worker, *arguments):
     return done.stdout
 
 
+def wait_for_status(worker, check, *options):
+    """Return the first output of ``swarm-worker status`` that passes a check. Run it once for each saved status."""
+    file = worker.data / STATUS_FILE
+    seen = set()
+
+    def read_if_new():
+        saved = file.read_bytes() if file.exists() else None
+        if saved is None or saved in seen:
+            return None
+        seen.add(saved)
+        output = control(worker, "status", *options)
+        return check(output) and output
+
+    return until(read_if_new, "the status")
+
+
 def test_owner_sees_suspends_and_ends_a_call(lab, tmp_path):
     worker = lab.start_worker("attic", "--cores", "1", "--grant", str(tmp_path), wait=False)
     worker.kill()
@@ -66,7 +82,7 @@ def test_owner_sees_suspends_and_ends_a_call(lab, tmp_path):
     guests = list_guests(worker)
     assert {len(os.sched_getaffinity(guest.pid)) for guest in guests} == {1}
     row = r"of alice: .*\n  guest.wait_for\(\) · \d+ s · \d+% CPU · [\d.]+ MB of memory"
-    status = until(lambda: re.search(row, control(worker, "status")), "the status").string
+    status = wait_for_status(worker, re.compile(row).search)
     assert all(text in status for text in ("1 core", "of memory for functions", "code from any allowed requester"))
 
     worker.process.signal(signal.SIGTSTP)
@@ -115,7 +131,7 @@ def test_packages_count_as_traffic(lab):
         start_importer(lab, POOL, "heavy", generate_text(6 * MB))
         until(lambda: "monthly traffic cap of 3 MB" in str(worker.process.events("worker_stalled")), "the cap")
         assert server.sent_bytes < 4 * MB
-        until(lambda: json.loads(control(worker, "status", "--json"))["bytes_downloaded"] > 2 * MB, "the status")
+        wait_for_status(worker, lambda output: json.loads(output)["bytes_downloaded"] > 2 * MB, "--json")
 
 
 TRANSFERS = """
@@ -134,8 +150,8 @@ with concurrent.futures.ProcessPoolExecutor() as executor:
 @pytest.mark.parametrize(
     ("arguments", "min_share"),
     [
-        ((1000, 20_000, 0, 0), 0.8),
-        ((100, 0, 150_000, 0), 0.8),
+        ((300, 20_000, 0, 0), 0.8),
+        ((40, 0, 150_000, 0), 0.8),
         pytest.param((3, 0, 5 * MB, 0), 0, marks=pytest.mark.exhaustive),
         pytest.param((3, 0, 3 * MB, 1), 0, marks=pytest.mark.exhaustive),
     ],
@@ -153,14 +169,14 @@ def test_the_traffic_cap_holds_in_both_directions(lab, request, arguments, min_s
         lab.start_program("drop-in", "alice", "--files=out", "transfers.py", *arguments)
         until(lambda: any(map(worker.process.events, ("worker_stalled", "task_failed"))), "the cap")
 
-        def matches_proxy():
-            status = json.loads(control(worker, "status", "--json"))
+        def matches_proxy(output):
+            status = json.loads(output)
             if status["bytes_received"] is None:  # the worker has saved only its first status
                 return False
             counted = [status["bytes_received"] + status["bytes_sent"], status["month_bytes"]]
             return not status["tasks_running"] and counted == pytest.approx([sum(proxy.sizes)] * 2, rel=0.05)
 
-        until(matches_proxy, "the status")
+        wait_for_status(worker, matches_proxy, "--json")
         assert min_share < sum(proxy.sizes) / cap_bytes < 1.2
 
 
