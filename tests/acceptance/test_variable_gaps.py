@@ -2,8 +2,6 @@
 
 import textwrap
 
-import pytest
-
 from harness.caller import SWARM
 
 PROGRAM = """
@@ -40,21 +38,23 @@ if __name__ == "__main__":
 TERMINAL = {"TERM": "xterm", "COLUMNS": "80", "LINES": "24", "COLORTERM": "1", "NO_COLOR": "1", "TERM_PROGRAM": "tmux"}
 
 
-@pytest.mark.parametrize(
-    ("functions", "outcomes"),
-    [
-        ("describe_terminal, unrelated", "ran ran"),
-        ("first_reader, unrelated, second_reader, first_reader", "TERM_MONTHS ran TERM_MONTHS TERM_MONTHS"),
-        ("find_rates, unrelated", "rates.txt ran"),
-    ],
-)
-def test_only_a_function_that_depends_on_a_setting_has_its_gap(lab, tmp_path, functions, outcomes):
-    (tmp_path / "main.py").write_text(PROGRAM.format(functions))
+def test_only_a_function_that_depends_on_a_setting_has_its_gap(lab, tmp_path):
+    calls = [
+        ("describe_terminal", "ran"),
+        ("unrelated", "ran"),
+        ("find_rates", "rates.txt"),
+        ("unrelated", "ran"),
+        ("first_reader", "TERM_MONTHS"),
+        ("unrelated", "ran"),
+        ("second_reader", "TERM_MONTHS"),
+        ("first_reader", "TERM_MONTHS"),
+    ]
+    (tmp_path / "main.py").write_text(PROGRAM.format(", ".join(function for function, _ in calls)))
     (tmp_path / "rates.txt").touch()
 
     done = lab.run_program(tmp_path / "main.py", TERM_MONTHS="36", **TERMINAL)
 
-    assert done.stdout.split() == outcomes.split(), done.stderr
+    assert done.stdout.split() == [outcome for _, outcome in calls], done.stderr
 
 
 def test_a_drop_in_has_the_same_rules(caller, lab):
