@@ -339,7 +339,6 @@ def test_shared_memory_counts_once_beside_scratch_space(pool, functions):
 @pytest.mark.parametrize(
     ("members", "package", "cause"),
     [
-        ({"code/../../escaped": b""}, None, "invalid path"),
         ({"code/key": Path("/etc/hostname")}, None, "not a regular file"),
         ({f"code/m{number:05}": b"" for number in range(15_000)}, None, "the limit is 55 MB"),
         (None, {"name": "a @ file:///a.whl"}, "packages[0].name"),
@@ -353,6 +352,10 @@ def test_shared_memory_counts_once_beside_scratch_space(pool, functions):
 def test_an_unsafe_bundle_is_refused(lab, members, package, cause):
     lock = package and {"packages": [{"name": "a", "version": "1.0", "hashes": ["0" * 64], **package}]}
     assert cause in str(failure(run_bundle(lab.connect(), members, lock)))
+
+
+def test_a_bundle_cannot_write_outside_its_directory(lab):
+    assert "invalid path" in str(failure(run_bundle(lab.connect(), {"code/../../escaped": b""})))
     assert not any("escaped" in names for _, _, names in os.walk(lab.scene.directory))
 
 
@@ -571,8 +574,17 @@ def run_relayed(client, source, **fields):
     return finished
 
 
-@pytest.mark.parametrize("size", [10, 2_500_000])
-@pytest.mark.parametrize(("end", "reason"), [("", None), ("1 / 0", "executor_error"), ("os._exit(3)", "crashed")])
+@pytest.mark.parametrize(
+    ("size", "end", "reason"),
+    [
+        pytest.param(10, "", None, marks=pytest.mark.exhaustive),
+        (10, "1 / 0", "executor_error"),
+        (10, "os._exit(3)", "crashed"),
+        (2_500_000, "", None),
+        pytest.param(2_500_000, "1 / 0", "executor_error", marks=pytest.mark.exhaustive),
+        (2_500_000, "os._exit(3)", "crashed"),
+    ],
+)
 def test_relayed_output_is_whole(lab, capsysbinary, size, end, reason):
     source = f"sys.stdout.buffer.write(random.Random(0).randbytes({size})); print()\n"
     source += f"os.system('echo shell >&2'); ctypes.CDLL(None).puts(b'C'); {end}"
