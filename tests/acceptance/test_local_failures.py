@@ -82,21 +82,21 @@ def interrupt_next_request(monkeypatch, *, after_s):
     monkeypatch.setattr(socket.socket, "sendall", send_and_interrupt)
 
 
-@pytest.mark.parametrize("wait_s", [0, TEST_TIMEOUT_S], ids=["before the answer", "after the answer"])
-def test_interrupted_request_affects_neither_later_requests_nor_leaving(environment, monkeypatch, wait_s):
-    with open_local(LocalSettings(workers=1), environment) as client:
+def test_interrupted_request_affects_neither_later_requests_nor_leaving(environment, monkeypatch):
+    with open_local(LocalSettings(workers=1, pool_processes=1, crawl=False), environment) as client:
         job = client.open_job()
-        other = Membership(data_directory(environment) / "root.sock", timeout_s=TEST_TIMEOUT_S)
-        other.introduce(_describe_program(LocalSettings(), (), {}))
+        for wait_s in (0, TEST_TIMEOUT_S):  # before and after the answer
+            other = Membership(data_directory(environment) / "root.sock", timeout_s=TEST_TIMEOUT_S)
+            other.introduce(_describe_program(LocalSettings(), (), {}))
 
-        interrupt_next_request(monkeypatch, after_s=wait_s)
-        with pytest.raises(KeyboardInterrupt):
-            other.is_running(job)
-        assert not other.is_lost
-        assert [other.is_running("another"), other.is_running(job)] == [False, True]
+            interrupt_next_request(monkeypatch, after_s=wait_s)
+            with pytest.raises(KeyboardInterrupt):
+                other.is_running(job)
+            assert not other.is_lost
+            assert [other.is_running("another"), other.is_running(job)] == [False, True]
 
-        interrupt_next_request(monkeypatch, after_s=wait_s)
-        with pytest.raises(KeyboardInterrupt):
-            other.is_running(job)
-        is_last = other.close()
-        assert not is_last
+            interrupt_next_request(monkeypatch, after_s=wait_s)
+            with pytest.raises(KeyboardInterrupt):
+                other.is_running(job)
+            is_last = other.close()
+            assert not is_last

@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
+from harness import preloaded
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import command
 from swarm.client.local import LocalSettings, data_directory, open_local
 from swarm.system.process.retention import measure_tree
 
@@ -50,7 +50,6 @@ def test_a_backup_has_every_input_apart_from_the_arguments_of_pools(tmp_path, st
         options = {"env": environment, "cwd": tmp_path, "timeout": TEST_TIMEOUT_S}
         done = subprocess.run(arguments, capture_output=True, text=True, check=False, **options)
         assert done.returncode == 0, done.stderr
-        return done
 
     (tmp_path / "program.py").write_text(PROGRAM)
     if starts_root:
@@ -61,7 +60,9 @@ def test_a_backup_has_every_input_apart_from_the_arguments_of_pools(tmp_path, st
             run(sys.executable, "program.py")
 
     data = data_directory(environment) / "root"
-    assert "warning" not in run(*command("swarm-root"), "backup", "backup", "--data", data).stderr
+    done = preloaded.run("swarm-root", "backup", str(tmp_path / "backup"), "--data", str(data), env=environment)
+    assert done.returncode == 0, done.stderr
+    assert "warning" not in done.stderr
     assert SIZE_BYTES < measure_tree(tmp_path / "backup") < 2 * SIZE_BYTES
 
 
