@@ -2,12 +2,15 @@
 
 import os
 import re
+import signal
 import socket
 
 import pytest
 
+from harness import preloaded
 from harness.caller import SWARM
 from harness.package_index import IndexServer, list_files, write_files
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
 
 PROGRAM = """
@@ -40,13 +43,13 @@ def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, lab, sta
     program = write_program(caller, lab, "slowfit")
     with IndexServer(lab.index) as server:
         for name in ("h1", "h2"):
-            start_worker(name, **server.environment)
+            start_worker(name, **server.environment, UV_HTTP_TIMEOUT=str(round(TEST_TIMEOUT_S)))
         with caller.watch(program) as terminal:
             row = r"0 of 60 calls · installing 1 package on 2 machines \([\d.]+ \w+\) · fit\(\)"
             until(lambda: re.search(row, terminal.output), "the row")
             job = next(job.id for job in caller.client.jobs() if job.is_open)
             until(lambda: not caller.client.job(job).counts.get("active"), "the calls to be released")
-            why = " ".join(caller.run(SWARM, "why", job).stdout.split())
+            why = " ".join(preloaded.run("swarm", "why", job, env=caller.variables).stdout.split())
             assert "the task is waiting for a worker to become ready; h1 is installing 1 package" in why
             assert caller.compare("-c", "import multiprocessing as m; print(m.Pool().map(abs, [-1]))")[1]
             assert not caller.client.job(job).counts.get("active")
@@ -64,10 +67,15 @@ def test_an_installation_is_shown_everywhere_and_holds_no_cores(caller, lab, sta
 def test_without_a_terminal_one_line_says_so_and_waiting_calls_can_be_taken_back(caller, lab, start_worker):
     with IndexServer(lab.index) as server:
         start_worker("h3", **server.environment)
-        process = caller.start(SWARM, "python", write_program(caller, lab, "slowplot"))
+        process = caller.start(SWARM, "python", "--name", "slowplot", write_program(caller, lab, "slowplot"))
+        job = until(lambda: [job.id for job in caller.client.jobs() if job.name == "slowplot"], "the job")[0]
+        until(lambda: caller.client.job(job).preparations, "the installation")
+        # After ten seconds, the program would print its line without a size. A busy worker may need longer.
+        process.send_signal(signal.SIGSTOP)
+        until(lambda: any(one.received_bytes for one in caller.client.job(job).preparations), "the download")
+        process.send_signal(signal.SIGCONT)
         line = next(line for line in process.stderr if "Waiting" in line)
         assert re.fullmatch(r"Waiting for workers: installing 1 package on 1 machine \([\d.]+ \w+\)\.\n", line)
-        job = next(job.id for job in caller.client.jobs() if job.is_open)
         until(lambda: not caller.client.job(job).counts.get("active"), "the calls to be released")
         released = [task.id for task in caller.client.tasks(job=job) if task.fence]
         assert released
