@@ -81,42 +81,44 @@ def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
     assert tasks[0].spec["code"] == tasks[1].spec["code"]
 
 
-@pytest.mark.parametrize(
-    "statement",
-    [
-        "open('data/input.txt', 'w').write('changed')",
-        "os.remove('data/input.txt')",
-        "os.chmod('data', 0o700)",
-        "os.rmdir(os.environ['TMPDIR'])",
-        "__import__('ctypes').CDLL(None).shmget(7, 4096, 0o1600)",
-    ],
-)
-def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, lab, statement):
-    """A daemon thread runs the statement after its call, which would undo changes to shared files."""
+def test_a_sandbox_that_cannot_be_restored_is_replaced(caller, lab):
+    """A daemon thread makes each change after its call, which would undo changes to shared files."""
     write_files(caller.directory, {"data/input.txt": "original"})
     pipe = lab.granted / os.urandom(8).hex()
     os.mkfifo(pipe)
     source = f"""
     import select, threading
-    def run_statement():
+    CHANGES = dict(
+        written=lambda: open("data/input.txt", "w").write("changed"),
+        removed=lambda: os.remove("data/input.txt"),
+        mode=lambda: os.chmod("data", 0o700),
+        temporary=lambda: os.rmdir(os.environ["TMPDIR"]),
+        memory=lambda: __import__("ctypes").CDLL(None).shmget(7, 4096, 0o1600),
+    )
+    def change(name):
         with open("{pipe}", "rb"):
-            {statement}
-    def soil():
-        threading.Thread(target=run_statement, daemon=True).start()
+            CHANGES[name]()
+    def soil(name):
+        threading.Thread(target=change, args=[name], daemon=True).start()
         return name_sandbox()
     def read():
         return name_sandbox(), open("data/input.txt").read()
-    with multiprocessing.Pool(1) as pool:
-        pool.apply(read)
-        soiled = pool.apply(soil)
-        closing = select.poll()
-        closing.register(os.open("{pipe}", os.O_WRONLY), select.POLLERR)
-        closing.poll()
-    print(json.dumps([soiled, *run_alone(read)]))
+    def try_change(name):
+        with multiprocessing.Pool(1) as pool:
+            pool.apply(read)
+            soiled = pool.apply(soil, [name])
+            with open("{pipe}", "wb") as writer:
+                closing = select.poll()
+                closing.register(writer, select.POLLERR)
+                closing.poll()
+        return name, soiled, *run_alone(read)
+    print(json.dumps(list(map(try_change, CHANGES))))
     """
-    soiled, later, content = run(caller, source, "--read", "data")
-    assert soiled != later
-    assert content == "original"
+    outcomes = run(caller, source, "--read", "data")
+    assert len(outcomes) == 5
+    for name, soiled, later, content in outcomes:
+        assert soiled != later, name
+        assert content == "original", name
 
 
 def test_a_later_pool_has_the_limits_of_a_sandbox(caller, lab):
