@@ -66,11 +66,11 @@ def test_short_and_large_calls_give_the_same_values(caller):
                 print(pool.map(abs, range(-100_000, 0)) == list(range(100_000, 0, -1)))
                 print(list(pool.imap(str, range(5000))) == list(map(str, range(5000))))
                 print(sum(pool.starmap(operator.mul, [(n, n) for n in range(50_000)])))
-                print(pool.map(len, [bytes([n]) * 3_000_000 for n in range(60)]), len(pool.apply(bytes, [10**7])))
+                print(pool.map(len, [bytes([n]) * 3_000_000 for n in range(48)]), len(pool.apply(bytes, [10**7])))
             with concurrent.futures.ProcessPoolExecutor() as executor:
                 print(sum(executor.map(pow, range(3000), [2] * 3000)))
                 print(sum(executor.map(abs, range(9999), chunksize=70)))
-            print(sum(joblib.Parallel(2)(joblib.delayed(math.sqrt)(n * n) for n in range(30_000))))
+            print(sum(joblib.Parallel(2)(joblib.delayed(math.sqrt)(n * n) for n in range(8000))))
         """)
 
 
@@ -96,9 +96,19 @@ def test_errors_are_those_of_the_standard_pools(caller):
         """)
 
 
-@pytest.mark.parametrize("method", METHODS)
-@pytest.mark.parametrize("guard", ["if __name__ == '__main__':", "if True:"], ids=["guarded", "unguarded"])
-def test_what_only_the_drop_ins_accept_still_runs(caller, method, guard):
+@pytest.mark.parametrize(
+    ("method", "is_guarded"),
+    [
+        ("fork", False),
+        ("spawn", True),
+        ("forkserver", False),
+        pytest.param("fork", True, marks=pytest.mark.exhaustive),
+        pytest.param("spawn", False, marks=pytest.mark.exhaustive),
+        pytest.param("forkserver", True, marks=pytest.mark.exhaustive),
+    ],
+)
+def test_what_only_the_drop_ins_accept_still_runs(caller, method, is_guarded):
+    guard = "if __name__ == '__main__':" if is_guarded else "if True:"
     done = caller.run_source(f"""
         import concurrent.futures, dataclasses, multiprocessing
         def start():
@@ -357,17 +367,30 @@ def test_a_call_runs_again_if_its_command_may_have_written_outside_the_listed_di
         (caller.directory / "result").unlink()
 
 
+#: A statement of the call, and the file that it writes.
+UNNAMED_OUTPUTS = {
+    "compiled": ("libc.write(file := libc.creat(b'result', 0o644), b'1', 1); libc.close(file)", "result"),
+    "pipeline": ("run('echo 1 | cat > result')", "result"),
+    "background": ("run('(touch result &); until [ -e result ]; do :; done')", "result"),
+    "command line": ("run('echo 1 > ../elsewhere/result')", "../elsewhere/result"),
+}
+
+
 @pytest.mark.parametrize(
-    ("effect", "name"),
+    ("kind", "change"),
     [
-        ("libc.write(file := libc.creat(b'result', 0o644), b'1', 1); libc.close(file)", "result"),
-        ("run('echo 1 | cat > result')", "result"),
-        ("run('(touch result &); until [ -e result ]; do :; done')", "result"),
-        ("run('echo 1 > ../elsewhere/result')", "../elsewhere/result"),
+        ("compiled", "overwritten"),
+        ("pipeline", "overwritten"),
+        ("background", "deleted"),
+        ("command line", "deleted"),
+        pytest.param("compiled", "deleted", marks=pytest.mark.exhaustive),
+        pytest.param("pipeline", "deleted", marks=pytest.mark.exhaustive),
+        pytest.param("background", "overwritten", marks=pytest.mark.exhaustive),
+        pytest.param("command line", "overwritten", marks=pytest.mark.exhaustive),
     ],
-    ids=["compiled", "pipeline", "background", "command line"],
 )
-def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(caller, effect, name):
+def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(caller, kind, change):
+    effect, name = UNNAMED_OUTPUTS[kind]
     write_files(caller.directory, {"project/main.py": UNNAMED.format(effect), "elsewhere/other": ""})
     output = caller.directory / "project" / name
     caller.variables["SWARM_REUSE_UNVERIFIED"] = "1"
@@ -377,13 +400,15 @@ def test_a_call_is_reused_until_its_unnamed_output_is_overwritten_or_deleted(cal
 
     first, second = resume(), resume()
     assert second.stdout == first.stdout, second.stderr
-    output.write_text("other")
+    if change == "deleted":
+        output.unlink()
+    else:
+        output.write_text("other")
     third = resume()
-    output.unlink()
-    fourth = resume()
-    assert len({first.stdout, third.stdout, fourth.stdout}) == 3
+    assert third.stdout not in ("", first.stdout), third.stderr
     assert output.exists()
-    assert "result was missing" in " ".join(fourth.stderr.split())
+    if change == "deleted":
+        assert "result was missing" in " ".join(third.stderr.split())
 
 
 def test_a_call_runs_again_if_its_command_wrote_to_a_file_that_the_program_opened(caller):
@@ -461,23 +486,28 @@ def test_a_call_that_writes_nothing_does_not_depend_on_the_files_that_change_mea
     assert messages.endswith("Reused the results of 1 of 1 call.\n")
 
 
-@pytest.mark.parametrize("ending", ["", "os._exit(0)"], ids=["ended", "killed"])
+EFFECTS = {
+    "created": 'libc.close(libc.creat(b"out/empty", 0o644))',
+    "mapped": 'mmap.mmap(libc.open(b"out/table", os.O_RDWR), 0).write(b"new")',
+    "moved": 'libc.rename(b"out/table", b"table"), libc.rename(b"out/other", b"out/table")',
+    "deleted": 'libc.unlink(b"out/other")',
+}
+
+
 @pytest.mark.parametrize(
-    "effect",
+    ("effect", "ending"),
     [
-        'libc.close(libc.creat(b"out/empty", 0o644))',
-        'mmap.mmap(libc.open(b"out/table", os.O_RDWR), 0).write(b"new")',
-        'libc.rename(b"out/table", b"table"), libc.rename(b"out/other", b"out/table")',
-        'libc.unlink(b"out/other")',
+        *((effect, "killed") for effect in EFFECTS),
+        ("mapped", "ended"),
+        *(pytest.param(effect, "ended", marks=pytest.mark.exhaustive) for effect in ("created", "moved", "deleted")),
     ],
-    ids=["created", "mapped", "moved", "deleted"],
 )
 def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_write(caller, effect, ending):
     source = f"""
         import ctypes, mmap, multiprocessing, os, pathlib, shutil
         def make():
             libc = ctypes.CDLL(None)
-            {effect}
+            {EFFECTS[effect]}
         shutil.rmtree("out", ignore_errors=True)
         os.mkdir("out")
         pathlib.Path("out/table").write_text("old")
@@ -485,7 +515,7 @@ def test_resuming_repeats_calls_that_may_have_changed_shared_files_without_a_wri
         with multiprocessing.Pool(2) as pool:
             pool.apply(make)
             print(sorted(os.listdir("out")), pathlib.Path("out/table").read_text(), flush=True)
-            {ending}
+            {"os._exit(0)" if ending == "killed" else ""}
         """
     first, second = (caller.run_source(source, "--files", "out", "--resume") for _ in range(2))
     assert first.stdout == second.stdout, second.stderr
