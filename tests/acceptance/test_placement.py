@@ -340,44 +340,50 @@ GAPS = {
     "output in C": ("import ctypes; return bool(ctypes.CDLL(None).fopen(b'data/new', b'w'))", "--files data"),
     "encoded": ("import posix; return posix.access(os.fsencode('data/factor'), 0)", "--read data"),
     "user": ("import pwd; return pwd.getpwuid(os.getuid()).pw_name", "looked up a user"),
-    "directory": ("return pathlib.Path('shared').stat().st_mtime", "directory's mode or times"),
+    "directory": ("return pathlib.Path('shared/old').stat().st_mtime", "directory's mode or times"),
     "finalizer": ("from multiprocessing.util import Finalize; Finalize(None, int, exitpriority=0)", "finalizers"),
     "network": ("return socket.socket().connect_ex(('127.0.0.1', int(sys.argv[1])))", "--grant network"),
 }
-
-
-@pytest.mark.parametrize("gap", GAPS)
-def test_what_workers_cannot_serve_runs_here_once(caller, lab, gap):
-    statements, advice = GAPS[gap]
-    source = f"""{START}
-def unserved():
-    {statements}
-def f(number):
+#: Each gap has a function of its own, and occurs only in its third call.
+GAP_FUNCTIONS = """
+def f{index}(number):
     print("called", number, flush=True)
     logging.FileHandler("results/log").emit(logging.makeLogRecord(dict(msg=number)))
-    value = unserved() if number == 2 else 0
+    value = unserved{index}() if number == 2 else 0
     return value, socket.gethostname()
+def unserved{index}():
+    {statements}
+"""
+GAP_PROGRAM = f"""
 os.makedirs("results", exist_ok=True)
 with multiprocessing.Pool() as pool:
-    values, hosts = zip(*[pool.apply(f, [number]) for number in range(4)])
-show = {{"result": lambda: values[2].random(), "temporary": lambda: os.rmdir(values[2])}}.get({gap!r}, lambda: values)
-print(show(), open("results/log").read().split())
-print(*hosts, file=sys.stderr)
+    for index, gap in enumerate({list(GAPS)}):
+        values, hosts = zip(*[pool.apply(globals()[f"f{{index}}"], [number]) for number in range(4)])
+        show = {{"result": lambda: values[2].random(), "temporary": lambda: os.rmdir(values[2])}}
+        print(gap, show.get(gap, lambda: values)(), open("results/log").read().split(), flush=True)
+        print(*hosts, end="\\0", file=sys.stderr, flush=True)
 """
-    write_files(caller.directory, {"gap.py": source, "shared/old": "", "shared/.hidden/file": ""})
+
+
+def test_what_workers_cannot_serve_runs_here_once(caller, lab):
+    functions = [GAP_FUNCTIONS.format(index=index, statements=code) for index, (code, _) in enumerate(GAPS.values())]
+    source = "".join([START, *functions, GAP_PROGRAM])
+    write_files(caller.directory, {"gap.py": source, "shared/old/file": "", "shared/.hidden/file": ""})
     with socket.create_server(("127.0.0.1", 0)) as server:
         arguments = ("gap.py", str(server.getsockname()[1]))
         expected = caller.run("python", *arguments, LAB_MODE="fast")
         for path in ("results/log", "output", "shared/new"):
-            (caller.directory / path).unlink(missing_ok=True)
+            (caller.directory / path).unlink()
         done = caller.run_swarm("--files", "results", "--read", "shared", *arguments, LAB_MODE="fast")
     assert (done.returncode, done.stdout) == (0, expected.stdout), done.stderr
-    assert done.stderr.endswith(f"sandbox sandbox {HERE} sandbox\n"), done.stderr
-    assert (done.stderr.count("runs on this machine"), advice in " ".join(done.stderr.split())) == (1, True), (
-        done.stderr
-    )
-    assert (caller.directory / "output").exists() == (gap == "output")
-    assert (caller.directory / "shared/new").exists() == (gap == "read-only")
+    *sections, rest = done.stderr.split("\0")
+    assert not rest
+    for (gap, (_, advice)), section in zip(GAPS.items(), sections, strict=True):
+        assert section.endswith(f"sandbox sandbox {HERE} sandbox"), (gap, section)
+        assert section.count("runs on this machine") == 1, (gap, section)
+        assert advice in " ".join(section.split()), gap
+    assert (caller.directory / "output").exists()
+    assert (caller.directory / "shared/new").exists()
 
 
 def test_a_hidden_output_arrives_although_no_path_is_shared(caller, lab):
