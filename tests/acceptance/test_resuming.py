@@ -75,19 +75,29 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
     assert "Reused the results of 24 of 24 calls." in done.stderr
 
 
-def test_only_an_edit_of_the_report_keeps_the_results(caller, lab):
-    check_edits(caller, "--files", "data", "--env", "LEVEL")
+@pytest.mark.parametrize(
+    "parts",
+    [
+        pytest.param(["function", "module", "report", "input", "generated"], id="code and files"),
+        pytest.param(
+            ["argument", "report", "variable", "initializer", "global"], id="values", marks=pytest.mark.exhaustive
+        ),
+    ],
+)
+def test_only_an_edit_of_the_report_keeps_the_results(caller, lab, parts):
+    check_edits(caller, parts, "--files", "data", "--env", "LEVEL")
 
 
 def test_only_an_edit_of_the_report_keeps_the_results_of_the_own_lane(caller):
-    check_edits(caller, "--local")
+    check_edits(caller, [*PARTS[:4], "report", *PARTS[4:]], "--local")
 
 
-def check_edits(caller, *options):
+def check_edits(caller, parts, *options):
+    """Run the program once, and resume it after an edit of each part."""
     rng = random.Random(70)
     values = dict.fromkeys(PARTS, 1) | {"report": ""}
     earlier = None
-    for part in ["input", *rng.sample([*PARTS, "report", "report"], len(PARTS) + 2)]:
+    for part in ["input", *parts]:
         values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
         files = {"main.py": EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
         write_files(caller.directory, files | ({"data/input": str(values[part])} if part == "input" else {}))
@@ -159,7 +169,15 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller, lab):
     assert "Reusing 15 of 15 results; data/unused has changed." in messages
 
 
-@pytest.mark.parametrize(("lanes", "steps", "seed"), [("workers", 4, 80), ("both", 3, 81)])
+@pytest.mark.parametrize(
+    ("lanes", "steps", "seed"),
+    [
+        ("workers", 2, 80),
+        ("both", 2, 81),
+        pytest.param("workers", 4, 80, marks=pytest.mark.exhaustive),
+        pytest.param("both", 3, 81, marks=pytest.mark.exhaustive),
+    ],
+)
 def test_no_change_to_the_files_leaves_a_stale_result(caller, lab, lanes, steps, seed):
     rng = random.Random(seed)
     directory = create_inputs(caller, f"changes-{lanes}-{seed}")
@@ -204,7 +222,7 @@ print(*multiprocessing.Pool().apply(read))
 
 
 def test_running_calls_are_adopted_and_waiting_ones_are_cancelled(caller, lab):
-    gate = lab.granted / "gate"
+    gate = lab.granted / os.urandom(8).hex()
     source = f"""
 import os, swarm, time
 def wait(number):
@@ -237,7 +255,9 @@ def test_results_are_reused_only_while_their_worker_is_trusted(caller, own_lab):
 
     def start_trusted(name):
         link = re.search(r"http[^\s']+", lab.operate("invite", "--trusted", "--url", lab.root.url))[0]
-        return lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", name=name, link=link)
+        worker = lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", name=name, link=link)
+        until(lambda: worker.listing().get("kinds"), "the worker's first poll")
+        return worker
 
     def run():
         done = caller.run_swarm("--resume", "--trust-results", "-c", source)
@@ -364,26 +384,27 @@ def read(way):
         pathlib.Path("data/updated").write_text("other")
     return text
 if __name__ == "__main__":
-    way = sys.argv[1]
-    pool = multiprocessing.Pool()
-    if way == "undelivered":  # as if the program had died before its result arrived
-        sys.modules["swarm.apps.programs.recorder"].Recorder.record_delivered = lambda *_: None
-    print(pool.apply(read, [way]))
+    if "undelivered" in sys.argv:  # as if the program had died before its result arrived
+        importlib.import_module("swarm.apps.programs.recorder").Recorder.record_delivered = lambda *_: None
+    for way in sys.argv[1:]:
+        with multiprocessing.Pool() as pool:  # a process's earlier reads may count for its later calls
+            print(pool.apply(read, [way]))
     database = sqlite3.connect(":memory:")
     database.execute("pragma user_version = 1")
-    pathlib.Path("data", way).write_bytes(database.serialize() if way == "database" else b"1")
+    for way in sys.argv[1:]:
+        pathlib.Path("data", way).write_bytes(database.serialize() if way == "database" else b"1")
 """
 
 
-@pytest.mark.parametrize(
-    "way", ["imported", "missing", "listed", "database", "appended", "updated", "undelivered", "report"]
-)
-def test_every_way_to_read_a_file_makes_it_an_input(caller, lab, way):
+@pytest.mark.parametrize("ways", ["imported", "undelivered", "missing listed database appended updated report"])
+def test_every_way_to_read_a_file_makes_it_an_input(caller, lab, ways):
+    """The report is no input, so only its call is reused."""
+    ways = ways.split()
     inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
     inputs["settings.py"] = "def read(text=open('data/imported').read()):\n    return text\n"
-    write_files(caller.directory / way, {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
-    command = (SWARM, "python", "--files", "data", "--resume", "main.py", way)
-    first, second = (caller.run(*command, cwd=way) for _ in range(2))
-    assert first.stdout == "0\n", first.stderr
-    expected = ("0\n", True) if way == "report" else ("1\n", False)
-    assert (second.stdout, "Reused" in second.stderr) == expected, second.stderr
+    write_files(caller.directory / "ways", {**inputs, "data/database": "", "main.py": REPLACES_ITS_INPUT})
+    first, second = (caller.run_swarm("--files", "data", "--resume", "main.py", *ways, cwd="ways") for _ in range(2))
+    assert first.stdout.split() == ["0"] * len(ways), first.stderr
+    assert second.stdout.split() == ["0" if way == "report" else "1" for way in ways], second.stderr
+    reused = re.findall(r"Reused the results? of (\d+)", second.stderr)
+    assert reused == (["1"] if "report" in ways else []), second.stderr
