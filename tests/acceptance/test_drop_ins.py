@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from harness import preloaded
 from harness.caller import KEEP_START_METHOD, PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
@@ -180,21 +181,24 @@ except Exception as error:
 
 
 def test_a_worker_that_refuses_the_code_is_named_while_the_program_waits(caller, lab):
+    def ask(*arguments, user="alice"):
+        return preloaded.run("swarm", *arguments, env=caller.variables | {"SWARM_KEY": lab.keys[user]})
+
     until(lambda: caller.client.kind_support("fn.code").workers, "the worker")
     key = lab.keys["carol"]
     process = caller.start(SWARM, "python", "-c", "import multiprocessing as m; m.Pool().map(abs, [1])", SWARM_KEY=key)
     refusal = " is online, but accepts no code from carol"
     assert refusal in "".join(itertools.islice(process.stderr, 4))
-    assert refusal in caller.run(SWARM, "why", "last", SWARM_KEY=key).stdout
-    assert refusal in caller.run(SWARM, "workers", SWARM_KEY=key).stderr
-    findings = caller.run(SWARM, "doctor", SWARM_KEY=key).stdout
+    assert refusal in ask("why", "last", user="carol").stdout
+    assert refusal in ask("workers", user="carol").stderr
+    findings = ask("doctor", user="carol").stdout
     assert refusal in findings
     assert "retried" not in findings
     process.kill()
 
     job = caller.client.open_job()
-    assert caller.run(SWARM, "why", job).stdout == "the job is open, but its program has submitted no task yet\n"
-    assert caller.run(SWARM, "workers").stderr == ""
+    assert ask("why", job).stdout == "the job is open, but its program has submitted no task yet\n"
+    assert ask("workers").stderr == ""
     caller.client.close_job(job)
 
 
@@ -376,15 +380,15 @@ def test_a_stream_needs_no_flush_on_the_own_lane(caller):
     caller.compare("-c", TEE, options=["--local"])
 
 
-def test_a_callback_that_raises_leaves_its_result_ready(caller, lab):
-    source = "import multiprocessing; print(multiprocessing.Pool().apply_async(abs, [-1], callback=len).get())"
+def test_a_callback_that_raises_leaves_its_result_ready_and_a_call_is_refused_at_exit(caller, lab):
+    source = """
+import atexit, concurrent.futures, multiprocessing
+print(multiprocessing.Pool().apply_async(abs, [-1], callback=len).get())
+atexit.register(concurrent.futures.ProcessPoolExecutor().submit, int)
+"""
     done = caller.run_swarm("-c", source)
     assert (done.stdout, "A callback of the pool failed" in done.stderr) == ("1\n", True)
-
-
-def test_a_call_is_refused_while_the_interpreter_exits(caller, lab):
-    source = "import atexit, concurrent.futures as futures\natexit.register(futures.ProcessPoolExecutor().submit, int)"
-    assert "cannot schedule new futures after interpreter shutdown" in caller.run_swarm("-c", source).stderr
+    assert "cannot schedule new futures after interpreter shutdown" in done.stderr
 
 
 def test_a_secret_leaves_only_if_it_is_named(caller, lab):
@@ -437,7 +441,14 @@ def test_results_are_unpickled_only_from_trusted_workers(caller, lab):
 
 
 @pytest.mark.other_python
-def test_calls_need_the_same_version_of_python(caller, lab, tmp_path):
+@pytest.mark.parametrize(
+    "programs",
+    [
+        pytest.param(["frozen_dicts", "lazy_imports", "sentinels"], id="new features"),
+        pytest.param(["deferred_annotations", "template_strings"], id="older features", marks=pytest.mark.exhaustive),
+    ],
+)
+def test_calls_need_the_same_version_of_python(caller, lab, tmp_path, programs):
     prefix = Path(subprocess.check_output([PROJECT / "scripts/dev/other_python"], text=True).strip())
     for wheel in prefix.glob("wheels/*.whl"):
         lab.index.add_wheel(wheel)
@@ -456,7 +467,7 @@ def test_calls_need_the_same_version_of_python(caller, lab, tmp_path):
     assert "state.describe" in functions, messages
 
     caller.activate(prefix)
-    for name in ("deferred_annotations", "frozen_dicts", "lazy_imports", "sentinels", "template_strings"):
+    for name in programs:
         compare_with_python(caller, tmp_path, name)
     done = caller.run_swarm("newest_pool.py")
     assert done.stdout == "(3, 15) True frozendict({'size': 2}) (2, 1e+16) 1/2\n", done.stderr

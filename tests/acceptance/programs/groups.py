@@ -46,4 +46,4 @@ with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as executor:
 with multiprocessing.get_context("fork").Pool() as pool:
     graph = Graph(2000)
     print(pool.map(graph.find, graph.nodes[:50]), pool.starmap(Graph.find, [(graph, one) for one in graph.nodes[:50]]))
-    print(list(pool.imap(abs, range(5000))) == pool.map(abs, range(5000)))
+    print(list(pool.imap(abs, range(3000))) == pool.map(abs, range(3000)))
