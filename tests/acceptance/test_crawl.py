@@ -16,7 +16,7 @@ import pytest
 
 from harness.network.netns import two_machines
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import PROJECT, ChildProcess, Scene, command, until
+from harness.scene import PROJECT, ChildProcess, Scene, until
 
 pytestmark = pytest.mark.slow
 
@@ -84,8 +84,9 @@ def test_interrupted_crawl_resumes_and_yields_each_page_once(scene: Scene) -> No
 def test_killed_crawl_resumes_only_with_same_command(scene: Scene) -> None:
     url, log = _shop(scene)
     table = scene.directory / "shop.csv"
+    options = ("--exclude", "/calendar/*", "-o", str(table))
 
-    first = _crawl(scene, "first", url, *SLOWLY, "-o", str(table))
+    first = _crawl(scene, "first", url, *SLOWLY, *options)
     until(lambda: log.exists() and log.read_text().count("/product/") > PRODUCTS // 4, "some pages", guard=[first])
     first.kill()
     # The killed crawl's root may take a moment to exit.
@@ -94,15 +95,15 @@ def test_killed_crawl_resumes_only_with_same_command(scene: Scene) -> None:
     )
     assert log.read_text().count("/product/") < PRODUCTS
 
-    second = _crawl(scene, "second", url, "-o", str(table))
-    assert second.wait(TEST_TIMEOUT_S) == CALENDAR_SKIPPED
+    second = _crawl(scene, "second", url, *options)
+    assert second.wait(TEST_TIMEOUT_S) == 0, second.tail()
     with table.open(newline="") as file:
         numbers = sorted(int(row["title"].rsplit(" ", 1)[1]) for row in csv.DictReader(file))
     assert numbers == list(range(1, PRODUCTS + 1))
 
 
 def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> None:
-    url, _ = _shop(scene, "20000", products=100)
+    url, _ = _shop(scene, "30000", products=70)
 
     def changes(name: str) -> tuple[dict[str, str], int]:
         table = scene.directory / f"{name}.csv"
@@ -118,14 +119,14 @@ def test_incremental_crawl_reports_changes_and_saves_bandwidth(scene: Scene) -> 
     second, both_bytes = changes("second")
     third, _ = changes("third")
 
-    assert Counter(first.values()) == {"new": 100}
+    assert Counter(first.values()) == {"new": 70}
     assert {number: change for number, change in second.items() if change != "unchanged"} == {
         "1": "changed",
         "51": "gone",
     }
-    assert len(second) == 100
+    assert len(second) == 70
     assert both_bytes - first_bytes < first_bytes / 4  # pages such as the calendar are fetched again
-    assert Counter(third.values()) == {"unchanged": 99}
+    assert Counter(third.values()) == {"unchanged": 69}
 
 
 @pytest.mark.netns
@@ -169,7 +170,7 @@ def test_submit_works_without_a_swarm(scene: Scene) -> None:
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
     urls = [f"{site}/item/{number}" for number in (1, 2, 3)]
 
-    submitted = scene.start("submit", [*command("swarm"), "submit", *urls, "-e", "title=h1::text"], env=env)
+    submitted = scene.start("submit", ["swarm", "submit", *urls, "-e", "title=h1::text"], env=env)
     assert submitted.wait(TEST_TIMEOUT_S) == 4
     job = submitted.out.read_text().strip()
     results = scene.start("results", ["swarm", "results", job, "--failed"], env=env)

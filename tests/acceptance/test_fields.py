@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness.patience import TEST_TIMEOUT_S
-from harness.scene import ChildProcess, Scene, command
+from harness.scene import ChildProcess, Scene
 from harness.sites import ReceivedRequest, open_site, reply
 
 PRODUCTS = 240
@@ -20,7 +20,7 @@ OLD_LAYOUT = 110
 def _swarm(scene: Scene, *arguments: str) -> ChildProcess:
     homes = {f"XDG_{name}_HOME": str(scene.directory / name.lower()) for name in ("CONFIG", "DATA", "STATE")}
     env = {**homes, "SWARM_PROFILE": str(scene.directory / "none.json")}
-    run = scene.start(arguments[0], [*command("swarm"), *arguments], env=env)
+    run = scene.start(arguments[0], ["swarm", *arguments], env=env)
     run.wait(TEST_TIMEOUT_S)
     return run
 

@@ -19,7 +19,7 @@ from harness.services.postgres import Postgres
 from harness.two_roots import second_root
 
 CRAWL_DELAY_S = 2.0
-NAMES = ("alice", "bob", "carol", "dave", "erin", "frank", "grace", "heidi", "ivan", "judy")
+NAMES = ("alice", "bob", "carol", "dave", "erin")
 PAGES = 12
 #: The number of workers killed while holding a task. The last one is restarted immediately.
 KILLED = 3

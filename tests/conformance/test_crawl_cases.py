@@ -17,7 +17,7 @@ from harness.crawls import start_crawl
 from harness.kind_sites import MISSING, WORDS, XML, Response, RunningSite, SiteModel, open_sites, urlset
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run as run_command
-from harness.scene import Scene, command
+from harness.scene import Scene
 from swarm.apps.crawler.crawling import crawl as crawl_from_python
 from swarm.apps.crawler.jobs.crawls import normalize_start_urls
 from swarm.apps.crawler.outputs.rows import rows_of
@@ -320,12 +320,12 @@ def test_the_command_applies_strict_and_parse_keeps_extract_from(swarm, site, tm
     site.pages["/"] = html("<h1>Shop</h1>", site.item("/p/1"), "/missing")
     env = {"SWARM_URL": swarm[0].url, "SWARM_KEY": swarm[0].operator_key, "XDG_STATE_HOME": str(tmp_path)}
 
-    with open_sites({"site": site}) as served, Scene(tmp_path) as scene:
+    with open_sites({"site": site}) as served:
         strict = ["crawl", served["site"].origin, "--extract-from", "/p/*", "--strict"]
         for arguments, expected in ((strict, 4), (["parse"], 0)):
-            process = scene.start(arguments[0], [*command("swarm"), *arguments, "-e", "t=h1::text"], env=env)
-            assert process.wait(TEST_TIMEOUT_S) == expected
-            assert re.findall('"t":"(.*?)"', process.out.read_text()) == site.titles
+            process = run_command("swarm", *arguments, "-e", "t=h1::text", env=env)
+            assert process.returncode == expected
+            assert re.findall('"t":"(.*?)"', process.stdout) == site.titles
 
 
 def test_action_links_are_skipped_only_with_credentials(site, crawl):
