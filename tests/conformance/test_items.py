@@ -15,6 +15,7 @@ from harness.kind_sites import MISSING, WORDS, urlset
 from harness.preloaded import run as run_command
 from swarm.apps.crawler.outputs.saving import default_rows, save
 from tests.conformance.test_crawl_cases import crawl, html, site, swarm
+from tests.seeds import list_seeds
 
 __all__ = ["crawl", "site", "swarm"]
 
@@ -49,7 +50,7 @@ def test_urls_with_one_canonical_give_one_row(site, crawl, selector, rows):
     assert len(crawl(selector=selector, disabled_guards=("duplicates",)).rows) == 16
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", list_seeds(4))
 def test_another_url_for_a_page_never_changes_the_rows(site, crawl, seed):
     rng = random.Random(seed)
     shape = rng.choice(("/p/{n}", "/{word}-kettle", "/index.php?item={word}"))

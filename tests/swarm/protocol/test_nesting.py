@@ -21,28 +21,22 @@ SHAPES = {
 }
 #: Runs in a subprocess, because a failure is a crash. eth_account imports py_ecc, which raises the recursion limit.
 PROGRAM = """
-import importlib, sys
+import ast, importlib, sys
 import eth_account
 from swarm.errors import MalformedInput
 from swarm.wire import decode
-module, shape, head, tail, depth = sys.argv[1:]
-body = head.encode() + b"[" * int(depth) + b"]" * int(depth) + tail.encode()
-try:
-    decode(body, getattr(importlib.import_module(module), shape))
-except MalformedInput as exc:
-    print(exc)
+for name, (module, shape, head, tail) in ast.literal_eval(sys.argv[1]).items():
+    body = head + b"[" * 2_000_000 + b"]" * 2_000_000 + tail
+    try:
+        decode(body, getattr(importlib.import_module(module), shape))
+    except MalformedInput as exc:
+        print(name if "while deserializing" in str(exc) else exc, flush=True)
 """
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("shape", SHAPES)
-def test_nesting_that_overruns_the_stack_is_refused(shape: str) -> None:
-    module, name, head, tail = SHAPES[shape]
-    result = subprocess.run(
-        [sys.executable, "-c", PROGRAM, module, name, head.decode(), tail.decode(), "2000000"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+def test_nesting_that_overruns_the_stack_is_refused() -> None:
+    result = subprocess.run([sys.executable, "-c", PROGRAM, repr(SHAPES)], capture_output=True, text=True, check=False)
+
+    assert result.stdout.splitlines() == list(SHAPES), result.stderr[-500:]
     assert result.returncode == 0, result.stderr[-500:]
-    assert "while deserializing" in result.stdout

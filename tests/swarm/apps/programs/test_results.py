@@ -263,6 +263,7 @@ def test_sparse_matrix_keeps_wide_indices():
 
 
 @pytest.mark.slow
-def test_damaged_results_raise_only_malformed_input():
-    command = tied([sys.executable, "-m", result_samples.__name__, "1", "10000"])
-    assert 500 < int(subprocess.check_output(command, timeout=TEST_TIMEOUT_S)) < 9000
+@pytest.mark.parametrize("count", [3000, pytest.param(10_000, marks=pytest.mark.exhaustive)])
+def test_damaged_results_raise_only_malformed_input(count):
+    command = tied([sys.executable, "-m", result_samples.__name__, "1", str(count)])
+    assert 0.05 < int(subprocess.check_output(command, timeout=TEST_TIMEOUT_S)) / count < 0.9

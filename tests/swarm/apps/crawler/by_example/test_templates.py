@@ -13,6 +13,7 @@ from swarm.apps.crawler.extract.parse import extract, open_response
 from swarm.apps.crawler.jobs.definition import JobDefinition
 from swarm.apps.crawler.links.scope import matches
 from swarm.content.steps import TEMPLATES, get_row_selector
+from tests.seeds import list_seeds
 
 HTML = {"Content-Type": "text/html; charset=utf-8"}
 LOCAL = {"allow_private": True, "rate_per_s": 0}
@@ -375,22 +376,22 @@ def generate_site(seed, page_type, *, has_extras):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("page_type", ["product", "article"])
-def test_a_menu_entry_a_sidebar_and_another_url_never_change_the_rows(page_type):
-    for seed in range(12):
-        plain, extended = (generate_site(seed, page_type, has_extras=has_extras) for has_extras in (False, True))
-        rows = read_auto(plain, page_type, [*plain][:5])
+@pytest.mark.parametrize("seed", list_seeds(12, in_ci=3))
+def test_a_menu_entry_a_sidebar_and_another_url_never_change_the_rows(page_type, seed):
+    plain, extended = (generate_site(seed, page_type, has_extras=has_extras) for has_extras in (False, True))
+    rows = read_auto(plain, page_type, [*plain][:5])
 
-        assert [row.get("name") or row["title"] for (row,) in rows.values()] == NAMES, seed
-        assert read_auto(extended, page_type, [*extended][:5]) == rows, seed
+    assert [row.get("name") or row["title"] for (row,) in rows.values()] == NAMES
+    assert read_auto(extended, page_type, [*extended][:5]) == rows
 
-        # A sample of one item at several URLs must not make its values look constant.
-        aliases = {f"/shelf/100?from={letter}": plain["/shelf/100"] for letter in "abc"}
-        expected = rows | dict.fromkeys(aliases, rows["/shelf/100"])
-        assert read_auto(plain | aliases, page_type, ["/", "/shelf/100", "/shelf/101", *aliases]) == expected, seed
+    # A sample of one item at several URLs must not make its values look constant.
+    aliases = {f"/shelf/100?from={letter}": plain["/shelf/100"] for letter in "abc"}
+    expected = rows | dict.fromkeys(aliases, rows["/shelf/100"])
+    assert read_auto(plain | aliases, page_type, ["/", "/shelf/100", "/shelf/101", *aliases]) == expected
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", list_seeds(3))
 def test_a_menu_entry_and_a_sidebar_never_change_the_rows_of_examples(seed):
     pages = generate_site(seed, "product", has_extras=True)
     with serve(pages) as site:
