@@ -216,8 +216,9 @@ def test_a_paid_job_gets_a_program_from_conda_before_its_first_call(caller, scen
     write_files(caller.directory, {"ocr.py": OCR} | {f"scans/{name}.png": name for name in "abc"})
     (caller.directory / "text").mkdir()
     path = os.pathsep.join([f"{caller.directory}/tools/bin", caller.variables["PATH"]])
+    caller.forks = True
     with paying_on(hardhat, tmp_path) as paid:
-        root = scene.root(*paid.options)
+        root = scene.root(*paid.options, "--p2p", "off")
         assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
         scene.worker(root, "--p2p", "off", "--accept-code", name="attic", env={"PATH": "/usr/bin:/bin"})
         login = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}

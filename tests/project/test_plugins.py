@@ -13,7 +13,8 @@ from harness.scene import PROJECT
 
 pytestmark = pytest.mark.slow
 
-OWN_PLUGINS = ("services", "selection", "groups", "progress", "cpu_limit", "cpu_report")
+#: ``cpu_limit`` imports Hypothesis, so only its own test loads it.
+OWN_PLUGINS = ("services", "selection", "groups", "progress", "cpu_report")
 PLUGINS = ["xdist.plugin", *(f"tests.plugins.{name}" for name in OWN_PLUGINS)]
 KINDS = """
     @pytest.fixture
@@ -110,7 +111,7 @@ def test_a_costly_test_must_be_marked(run_tests):
         @pytest.mark.slow
         def test_marked(): test_costly()
     """
-    outcomes, output = run_tests(source, "--cpu-limit=0.1")
+    outcomes, output = run_tests(source, "-ptests.plugins.cpu_limit", "--cpu-limit=0.1")
     assert outcomes == {"costly": "FAILED", "marked": "PASSED"}
     assert "add @pytest.mark.slow" in output
 

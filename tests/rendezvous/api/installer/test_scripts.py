@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import gzip
 import hashlib
 import http.server
@@ -123,18 +124,22 @@ def machine() -> Iterator[NewMachine]:
         yield machine
 
 
+@functools.cache
+def find_powershell() -> str:
+    return subprocess.check_output([PROJECT / "scripts/dev/powershell"], text=True).strip()
+
+
 def build_command(machine: NewMachine, kind: Shell, line: str) -> list[str]:
     if kind is Shell.SH:
         return machine.build_command(line)
     for name, program in {"curl.exe": "curl", "tar.exe": "tar", "dirname": "dirname"}.items():
         machine.add_program(name, f'exec {shutil.which(program)} "$@"')
-    pwsh = subprocess.check_output([PROJECT / "scripts/dev/powershell"], text=True).strip()
     variables = [f"LOCALAPPDATA={machine.home}/.local/share", f"HOME={machine.home.parent}/profile", "NO_COLOR=1"]
     variables += ["POWERSHELL_TELEMETRY_OPTOUT=1", "POWERSHELL_UPDATECHECK=Off"]
     variables += ["DOTNET_SYSTEM_GLOBALIZATION_INVARIANT=1"]  # otherwise, it needs ICU
     (machine.home.parent / "profile").mkdir(exist_ok=True)
     line = f"try {{ {line} }} catch {{ Write-Host $_; exit 1 }}"  # its own report wraps the message
-    return machine.build_command(line, program=(*variables, pwsh, "-NoProfile", "-Command"))
+    return machine.build_command(line, program=(*variables, find_powershell(), "-NoProfile", "-Command"))
 
 
 def run(command: list[str]) -> subprocess.CompletedProcess[str]:
