@@ -10,12 +10,14 @@ from contextlib import closing
 
 import pytest
 
-from harness.caller import SWARM, read_files
+from harness.caller import SWARM, TYPED, read_files
 from harness.code_swarm import is_stored
+from harness.forked_launcher import run_forked
 from harness.package_index import write_files
 from harness.payments import REWARD, paying_on
 from harness.preloaded import run
 from harness.scene import until
+from swarm.client.local import LocalSettings, open_local
 from tests.conda_environment import add_package
 
 pytestmark = pytest.mark.slow
@@ -30,9 +32,35 @@ def user(request, caller):
     return caller
 
 
-def each(caller, *arguments, **options):
-    (caller.directory / "project").mkdir(exist_ok=True)
-    return caller.run(SWARM, "each", *arguments, cwd="project", **options)
+#: Every local run starts a worker, so CI checks on a worker the rules that are the same in both places.
+in_either_place = pytest.mark.parametrize(
+    "user",
+    [pytest.param("local", marks=pytest.mark.exhaustive), pytest.param("worker", marks=pytest.mark.sandbox)],
+    indirect=True,
+)
+
+
+@pytest.fixture(scope="module")
+def local_root(tmp_path_factory):
+    """Keep the root of a local swarm running, as another program would, and yield the variables that select it."""
+    variables = {"XDG_DATA_HOME": str(tmp_path_factory.mktemp("each"))}
+    with open_local(LocalSettings(), variables):
+        yield variables
+
+
+@pytest.fixture
+def local_user(caller, local_root):
+    """A user without a login, whose runs start only a worker."""
+    caller.variables |= local_root
+    return caller
+
+
+def each(caller, *arguments, files=None, **variables):
+    project = caller.directory / "project"
+    project.mkdir(exist_ok=True)
+    write_files(project, files or {})
+    command = [str(SWARM), "each", *arguments]
+    return run_forked(command, cwd=project, env=caller.variables | variables, typed=TYPED, timeout_s=caller.timeout_s)
 
 
 def test_odd_names_give_the_right_outputs_in_order(user):
@@ -111,81 +139,89 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
         assert cause in done.stderr
 
 
-def test_local_command_cannot_change_what_it_reads_and_notices_changes(caller):
-    project = caller.directory / "project"
-    write_files(caller.directory, {"project/data/a": "a", "project/b": "b", "elsewhere/c": "1"})
-    arguments = [f"cat data/a b {caller.directory}/elsewhere/c; rm -f data/a; (echo >> b) 2>&-; : {{}}", "x"]
+def test_local_command_cannot_change_what_it_reads_and_notices_changes(local_user):
+    project = local_user.directory / "project"
+    write_files(local_user.directory, {"project/data/a": "a", "project/b": "b", "elsewhere/c": "1"})
+    arguments = [f"cat data/a b {local_user.directory}/elsewhere/c; rm -f data/a; (echo >> b) 2>&-; : {{}}", "x"]
     arguments += ["--read", "data", "--read", "b"]
 
-    first = each(caller, *arguments)
-    write_files(caller.directory, {"elsewhere/c": "22"})
-    second = each(caller, *arguments)
+    first = each(local_user, *arguments)
+    write_files(local_user.directory, {"elsewhere/c": "22"})
+    second = each(local_user, *arguments)
 
     assert (first.stdout, second.stdout) == ("ab1", "ab22"), first.stderr
     assert [(project / name).read_text() for name in ("data/a", "b")] == ["a", "b"]
 
 
-def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(caller):
-    write_files(caller.directory, {"project/year=2020/a": "a", "year=2021/c": "1"})
-    (caller.directory / "project/out/year=2020").mkdir(parents=True)
-    (caller.directory / "year=2021/broken").symlink_to("missing")
+def test_local_command_notices_changes_in_a_directory_that_it_reads_in_place(local_user):
+    write_files(local_user.directory, {"project/year=2020/a": "a", "year=2021/c": "1"})
+    (local_user.directory / "project/out/year=2020").mkdir(parents=True)
+    (local_user.directory / "year=2021/broken").symlink_to("missing")
     for name in ("up", "back"):
-        (caller.directory / "year=2021" / name).symlink_to(".")
-    arguments = [f"grep -rh . {caller.directory}/year=2021 > out/{{}}", "year=2020/a", "--files", "out"]
+        (local_user.directory / "year=2021" / name).symlink_to(".")
+    arguments = [f"grep -rh . {local_user.directory}/year=2021 > out/{{}}", "year=2020/a", "--files", "out"]
 
-    first = each(caller, *arguments)
-    write_files(caller.directory, {"year=2021/c": "22"})
-    second = each(caller, *arguments)
+    first = each(local_user, *arguments)
+    write_files(local_user.directory, {"year=2021/c": "22"})
+    second = each(local_user, *arguments)
 
     assert (first.returncode, second.returncode) == (0, 0), first.stderr
-    assert (caller.directory / "project/out/year=2020/a").read_text() == "22\n"
+    assert (local_user.directory / "project/out/year=2020/a").read_text() == "22\n"
 
 
-@pytest.mark.parametrize("is_absolute", [False, True])
-def test_local_command_runs_again_with_another_helper_or_time_zone(caller, is_absolute):
-    name = f"{caller.directory}/bin/helper" if is_absolute else "helper"
-    write_files(caller.directory, {"bin/helper": "#!/bin/sh\ndate -d @$1 +%H", "project/run.sh": f"{name} $1"})
-    (caller.directory / "bin/helper").chmod(0o755)
-    path = f"{caller.directory}/bin:{caller.variables['PATH']}"
+def test_local_command_runs_again_with_another_helper_or_time_zone(local_user):
+    tools = local_user.directory / "bin"
+    write_files(tools, dict.fromkeys(["on_path", "absolute"], "#!/bin/sh\ndate -d @$1 +%H"))
+    for tool in tools.iterdir():
+        tool.chmod(0o755)
+    write_files(local_user.directory, {"project/run.sh": f"echo $(on_path $1) $({tools}/absolute $1)"})
+    path = f"{tools}:{local_user.variables['PATH']}"
     arguments = ["sh run.sh {} > {}.pem; cat {}.pem", "0", "--read", "run.sh", "--files", "."]
 
-    runs = [each(caller, *arguments, PATH=path, TZ=zone) for zone in ("UTC", "JST-9")]
-    write_files(caller.directory, {"bin/helper": "#!/bin/sh\necho changed"})
-    runs.append(each(caller, *arguments, PATH=path, TZ="JST-9"))
+    runs = [each(local_user, *arguments, PATH=path, TZ=zone) for zone in ("UTC", "JST-9")]
+    for name in ("on_path", "absolute"):
+        write_files(tools, {name: "#!/bin/sh\necho changed"})
+        runs.append(each(local_user, *arguments, PATH=path, TZ="JST-9"))
 
-    assert [done.stdout for done in runs] == ["00\n", "09\n", "changed\n"], runs[-1].stderr
+    assert [done.stdout for done in runs] == ["00 00\n", "09 09\n", "changed 09\n", "changed changed\n"], runs
 
 
-def test_a_database_is_not_copied_without_its_log(caller):
-    (caller.directory / "project").mkdir()
-    (caller.directory / "project/link.db").symlink_to("shop.db")
-    with closing(sqlite3.connect(caller.directory / "project/shop.db")) as database:
+def test_a_database_is_not_copied_without_its_log(local_user):
+    (local_user.directory / "project").mkdir()
+    (local_user.directory / "project/link.db").symlink_to("shop.db")
+    with closing(sqlite3.connect(local_user.directory / "project/shop.db")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
-        refused = each(caller, "grep -c orders {}", "link.db")
-    done = each(caller, "grep -c orders {}", "shop.db")
+        refused = each(local_user, "grep -c orders {}", "link.db")
+    done = each(local_user, "grep -c orders {}", "shop.db")
 
     assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (2, True)
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
-def test_a_quoted_operator_is_text_and_a_cycle_of_links_is_an_error(caller):
-    write_files(caller.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n"})
+@in_either_place
+def test_a_quoted_operator_is_text(user):
+    write_files(user.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n"})
+
+    done = each(user, "join -t ';' ref/a.csv {}", "b.csv", "--read", "ref")
+
+    assert (done.returncode, done.stdout) == (0, "1;x;y\n"), done.stderr
+
+
+def test_a_cycle_of_links_is_an_error(local_user):
     for name, other in itertools.permutations("abc", 2):
-        (caller.directory / "project/tree" / name).mkdir(parents=True, exist_ok=True)
-        (caller.directory / "project/tree" / name / other).symlink_to(f"../{other}")
+        (local_user.directory / "project/tree" / name).mkdir(parents=True, exist_ok=True)
+        (local_user.directory / "project/tree" / name / other).symlink_to(f"../{other}")
 
-    joined = each(caller, "join -t ';' ref/a.csv {}", "b.csv", "--read", "ref")
-    cyclic = each(caller, "ls {}", "tree", "--attempts", "1")
+    done = each(local_user, "ls {}", "tree", "--attempts", "1")
 
-    assert (joined.returncode, joined.stdout) == (0, "1;x;y\n"), joined.stderr
-    assert (cyclic.returncode, "links to a directory that contains it" in cyclic.stderr) == (4, True), cyclic.stderr
+    assert (done.returncode, "links to a directory that contains it" in done.stderr) == (4, True), done.stderr
 
 
-def test_a_forgotten_path_is_never_a_success(caller):
-    write_files(caller.directory, {"project/patterns": "x", "project/data/a": "a"})
+def test_a_forgotten_path_is_never_a_success(local_user):
+    write_files(local_user.directory, {"project/patterns": "x", "project/data/a": "a"})
 
     named, hidden, target = (
-        each(caller, text, "x") for text in ("cat patterns {} | wc", "ls data | cat; :", "echo {} >out/a")
+        each(local_user, text, "x") for text in ("cat patterns {} | wc", "ls data | cat; :", "echo {} >out/a")
     )
 
     assert (named.returncode, "--read patterns" in named.stderr) == (2, True)
@@ -193,73 +229,78 @@ def test_a_forgotten_path_is_never_a_success(caller):
     assert (target.returncode, "--files out" in target.stderr) == (2, True)
 
 
-def test_a_new_file_in_a_directory_of_the_users_needs_that_directory(caller):
-    (caller.directory / "project/out").mkdir(parents=True)
+@in_either_place
+def test_a_new_file_in_a_directory_of_the_users_needs_that_directory(user):
+    (user.directory / "project/out").mkdir(parents=True)
     arguments = ["echo {} | sed s/a/b/ | tee out/{} | cat", "a"]
 
-    forgotten = each(caller, *arguments)
-    named = each(caller, *arguments, "--files", "out")
+    forgotten = each(user, *arguments)
+    named = each(user, *arguments, "--files", "out")
 
     assert (forgotten.returncode, "--files out" in forgotten.stderr) == (2, True)
-    assert (named.returncode, read_files(caller.directory / "project/out")) == (0, {"a": b"b\n"}), named.stderr
+    assert (named.returncode, read_files(user.directory / "project/out")) == (0, {"a": b"b\n"}), named.stderr
 
 
-def test_a_word_that_resembles_a_path_of_the_users_is_no_gap(caller):
-    write_files(caller.directory / "project", {"data/other": "", "run/data/list": "data/a.csv\nnotes\n"})
+@in_either_place
+def test_a_word_that_resembles_a_path_of_the_users_is_no_gap(user):
+    write_files(user.directory / "project", {"data/other": "", "run/data/list": "data/a.csv\nnotes\n"})
 
-    done = each(caller, "cd {} && grep 'data/.*csv' data/list", "run")
+    done = each(user, "cd {} && grep 'data/.*csv' data/list", "run")
 
     assert (done.returncode, done.stdout) == (0, "data/a.csv\n"), done.stderr
 
 
-def test_an_output_far_above_the_working_directory_is_noticed(caller):
-    path = "../" * len((caller.directory / "project").parents) + "lost"
+@in_either_place
+def test_an_output_far_above_the_working_directory_is_noticed(user):
+    path = "../" * len((user.directory / "project").parents) + "lost"
 
-    done = each(caller, "sh {}", "run.sh", files={"run.sh": f"touch {path}"})
+    done = each(user, "sh {}", "run.sh", files={"run.sh": f"touch {path}"})
 
     assert (done.returncode, f"{path}: it is outside" in done.stderr) == (4, True), done.stderr
 
 
-@pytest.mark.parametrize("name", ["work", "files"])
-def test_a_sibling_directory_is_not_the_working_directory(caller, name):
-    done = each(caller, f"d=../{name}; cat $d/{{}}", "a", "--attempts", "1", files={"a": "text"})
+@in_either_place
+def test_a_sibling_directory_is_not_the_working_directory(user):
+    command = "d=../work; e=../files; cat $d/{} || cat $e/{}"
+
+    done = each(user, command, "a", "--attempts", "1", files={"a": "text"})
 
     assert (done.returncode, done.stdout) == (4, ""), done.stderr
 
 
-def test_a_command_runs_again_after_any_change_within_a_directory(caller):
-    write_files(caller.directory, {f"project/data/{year}/value": year for year in ("2024", "2025")})
-    data = caller.directory / "project/data"
-    changes = [
-        "ln -s 2024 latest; ln -s 2024/value value; touch -d @0 */value; chmod 600 2024/value",
-        "ln -sfn 2025 latest",
-        "ln -sf 2025/value value",
-        "mv latest newest",
-        "mkdir empty",
-        "chmod 640 2024/value",
-    ]
+def test_a_command_runs_again_after_any_change_within_a_directory(local_user):
+    start = "ln -s 2024 latest; ln -s 2024/value value; touch -d @0 */value; chmod 600 */value"
+    outputs = {
+        "ln -sfn 2025 latest": "2024 2025 latest value 20252024 600",
+        "ln -sf 2025/value value": "2024 2025 latest value 20242025 600",
+        "mv latest newest": "2024 2025 newest value 20242024 600",
+        "mkdir empty": "2024 2025 empty latest value 20242024 600",
+        "chmod 640 2024/value": "2024 2025 latest value 20242024 640",
+    }
+    inputs = [f"data{number}" for number in range(len(outputs))]
+    for name in inputs:
+        write_files(local_user.directory / "project" / name, {"2024/value": "2024", "2025/value": "2025"})
 
-    def run_after(change):
-        subprocess.run(["/bin/sh", "-c", f"chmod 600 2025/value; {change}"], cwd=data, check=True)
-        return each(caller, "cd {}; echo * $(cat *est/value value) $(stat -c %a 2024/value)", "data").stdout
+    def run_after(scripts):
+        """Change each input with its own script."""
+        for name, script in zip(inputs, scripts, strict=True):
+            subprocess.run(["/bin/sh", "-c", script], cwd=local_user.directory / "project" / name, check=True)
+        command = "cd {}; echo * $(cat *est/value value) $(stat -c %a 2024/value)"
+        return each(local_user, command, *inputs).stdout.splitlines()
 
-    assert list(map(run_after, changes)) == [
-        "2024 2025 latest value 20242024 600\n",
-        "2024 2025 latest value 20252024 600\n",
-        "2024 2025 latest value 20252025 600\n",
-        "2024 2025 newest value 20252025 600\n",
-        "2024 2025 empty newest value 20252025 600\n",
-        "2024 2025 empty newest value 20252025 640\n",
-    ]
+    assert run_after([start] * len(inputs)) == ["2024 2025 latest value 20242024 600"] * len(inputs)
+    assert run_after(outputs) == list(outputs.values())
 
 
-def test_a_command_runs_again_if_a_script_within_a_directory_reads_another_value(caller):
+def test_a_command_runs_again_if_a_script_within_a_directory_reads_another_value(local_user):
     first = 'sh "$(dirname "$0")/second.sh" $1'
     files = {"lib/first.sh": first, "lib/second.sh": "echo $UNIT $1", "lib/other.sh": "echo $OTHER"}
-    write_files(caller.directory / "project", files)
+    write_files(local_user.directory / "project", files)
     values = [("kg", "1"), ("lb", "1"), ("lb", "2")]
 
-    runs = [each(caller, "sh lib/first.sh {}", "3", "--read", "lib", UNIT=unit, OTHER=other) for unit, other in values]
+    runs = [
+        each(local_user, "sh lib/first.sh {}", "3", "--read", "lib", UNIT=unit, OTHER=other) for unit, other in values
+    ]
 
     assert [done.stdout for done in runs] == ["kg 3\n", "lb 3\n", "lb 3\n"]
     assert ["Unchanged" in done.stderr for done in runs] == [False, False, True]

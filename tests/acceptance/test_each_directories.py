@@ -2,9 +2,9 @@
 
 import pytest
 
-from harness.caller import SWARM
 from harness.code_swarm import is_stored
 from harness.package_index import write_files
+from tests.acceptance.test_each import each
 
 LIST = "cd data && find -L . -type f | sort | xargs; : {}"
 
@@ -16,11 +16,7 @@ def data(caller, lab):
     return caller.directory / "project/data"
 
 
-def each(caller, *arguments):
-    return caller.run(SWARM, "each", *arguments, cwd="project")
-
-
-@pytest.mark.parametrize("inputs", [["data"], ["1", "--read", "data"]])
+@pytest.mark.parametrize("inputs", [["data"], pytest.param(["1", "--read", "data"], marks=pytest.mark.exhaustive)])
 def test_a_link_that_leads_out_is_refused_unless_it_is_named(caller, data, inputs):
     (data / "latest").symlink_to("v1")
     (data / "notes").symlink_to("../private")
@@ -34,7 +30,7 @@ def test_a_link_that_leads_out_is_refused_unless_it_is_named(caller, data, input
     assert (named.returncode, named.stdout) == (0, "./latest/a.csv ./notes/diary.txt ./v1/a.csv\n"), named.stderr
 
 
-@pytest.mark.parametrize("inputs", [["data"], ["1", "--read", "data"]])
+@pytest.mark.parametrize("inputs", [pytest.param(["data"], marks=pytest.mark.exhaustive), ["1", "--read", "data"]])
 def test_a_hidden_file_is_a_gap_unless_it_is_named(caller, lab, data, inputs):
     (data / ".bash_history").write_text(history := f"typed in {data}")
 
