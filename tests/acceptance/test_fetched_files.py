@@ -98,7 +98,7 @@ with multiprocessing.Pool() as pool:
 """
 
 
-@pytest.mark.parametrize("name", [".venv", "venv"])
+@pytest.mark.parametrize("name", [".venv", pytest.param("venv", marks=pytest.mark.exhaustive)])
 def test_the_environment_may_be_inside_the_project(caller, name):
     venv.create(caller.directory / name, symlinks=True)
     caller.variables["PATH"] = f"{caller.directory}/{name}/bin:{caller.variables['PATH']}"
@@ -120,26 +120,29 @@ def test_the_environment_may_be_inside_the_project(caller, name):
 
 TOOL = """
 import multiprocessing, subprocess, sys
+from swarm.errors import GapError
 
-with multiprocessing.Pool() as pool:
-    print(pool.apply(subprocess.check_output, [["tiler", sys.argv[1]]]))
+for command in sys.argv[1:]:
+    with multiprocessing.Pool() as pool:
+        try:
+            print(pool.apply(subprocess.check_output, [["tiler", command]]))
+        except GapError:
+            print("gap")
 """
 
 
-@pytest.mark.parametrize(
-    ("command", "is_complete"), [("test -d ..", True), ("test -e share/own", False), ("touch ../new", False)]
-)
-def test_a_conda_environment_may_be_inside_the_project(caller, command, is_complete):
+def test_a_conda_environment_may_be_inside_the_project(caller):
+    outcomes = {"test -e share/own": "gap", "touch ../new": "gap", "test -d ..": "b'mercator'"}
     prefix = caller.directory / ".pixi/envs/default"
     tool = '#!/bin/sh\ncd "${0%/*}/.."; $1; cat share/grid'
     add_package(prefix, "tiler", {"bin/tiler": tool, "share/grid": "mercator"})
     caller.variables["PATH"] = f"{prefix}/bin:{caller.variables['PATH']}"
     files = {"tool.py": TOOL, ".pixi/envs/default/share/own": ""}
 
-    done = caller.run_swarm("--on", "box", "--no-local", "tool.py", command, files=files)
+    done = caller.run_swarm("--on", "box", "--no-local", "tool.py", *outcomes, files=files)
 
-    assert done.stdout == ("b'mercator'\n" if is_complete else ""), done.stderr
-    assert ("--accept-gaps" not in done.stderr) is is_complete, done.stderr
+    assert (done.returncode, done.stdout.splitlines()) == (0, list(outcomes.values())), done.stderr
+    assert done.stderr.count("--accept-gaps") == 2, done.stderr
 
 
 def test_resuming_compares_fetched_files_and_restores_outputs(caller):
@@ -195,7 +198,11 @@ with multiprocessing.Pool() as pool:
 
 @pytest.mark.parametrize(
     ("options", "path"),
-    [(["--on", "box"], ".notes"), (["--on", "other"], "notes"), (["--on", "box", "--read", "data"], "notes")],
+    [
+        pytest.param(["--on", "box"], ".notes", marks=pytest.mark.exhaustive),
+        (["--on", "other"], "notes"),
+        (["--on", "box", "--read", "data"], "notes"),
+    ],
 )
 def test_a_file_that_is_not_offered_stays_here_and_is_named(caller, options, path):
     done = caller.run_swarm(*options, "--no-local", "reader.py", path, files={"reader.py": READER, path: "private"})
@@ -318,7 +325,10 @@ print({value for value, _ in values})
 """
 
 
-@pytest.mark.parametrize(("path", "arguments", "edited"), [("value.txt", [], "new"), ("../value", ["../value"], "")])
+@pytest.mark.parametrize(
+    ("path", "arguments", "edited"),
+    [("value.txt", [], "new"), pytest.param("../value", ["../value"], "", marks=pytest.mark.exhaustive)],
+)
 def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(
     caller, path, arguments, edited
 ):
@@ -399,27 +409,35 @@ def start():
     global scratch, directory, parts
     scratch = tempfile.NamedTemporaryFile(suffix=".scratch")
     directory = tempfile.TemporaryDirectory(suffix=".scratch")
-    parts = tempfile.mkdtemp(prefix="part-")
+    parts = tempfile.mkdtemp(prefix="parts-")
 
-def write():
+def write(**place):
     tempfile.mkstemp(dir=directory.name)
-    tempfile.mkstemp({where})
+    tempfile.mkstemp(**place)
 
-with multiprocessing.Pool(initializer=start) as pool:
-    pool.apply(int)
-    pool.apply(write)
+def write_visible():
+    write(prefix="visible-")
+
+def write_hidden():
+    write(prefix=".hidden-")
+
+def write_below():
+    write(dir=parts)
+
+for function in (write_visible, write_hidden, write_below):
+    with multiprocessing.Pool(initializer=start) as pool:
+        pool.apply(int)
+        pool.apply(function)
 """
 
 
-@pytest.mark.parametrize(
-    ("where", "name"), [("prefix='part-'", "/part-"), ("prefix='.part-'", "/.part-"), ("dir=parts", "/part-")]
-)
-def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller, where, name):
-    done = caller.run_swarm("--on", "other", "--no-local", "left.py", files={"left.py": LEFT.format(where=where)})
+def test_a_temporary_file_that_stays_on_a_host_that_was_not_added_is_a_gap(caller):
+    done = caller.run_swarm("--on", "other", "--no-local", "left.py", files={"left.py": LEFT})
 
-    assert "left a temporary file on its worker" in " ".join(done.stderr.split())
-    assert name in done.stderr
-    assert ".scratch" not in done.stderr
+    notices = " ".join(done.stderr.split())
+    for name in ("visible-", ".hidden-", "parts-"):
+        assert f"left a temporary file on its worker: $TMPDIR/{name}" in notices
+    assert ".scratch" not in notices
 
 
 HIDDEN = """
