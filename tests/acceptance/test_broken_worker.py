@@ -115,7 +115,7 @@ def run_paid_jobs(
     """Check that each job is right, that it names the broken worker, and that only right pages are paid."""
     kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
     with paying_on(hardhat, scene.directory) as paid:
-        root = scene.root(*paid.options, "--allow-private", "on", "--host-rate", "8", "--ipfs", kubo.multiaddr)
+        root = scene.root(*paid.options, *OPTIONS, "--host-rate", "8", "--ipfs", kubo.multiaddr)
         carol, alice, bob = start_workers(scene, root, *options, env=env)
         for command, site in jobs:
             messages = scrape(scene, root, site, command, "--reward", f"{REWARD}wei", "--budget", f"{50 * REWARD}wei")
@@ -175,7 +175,7 @@ def test_each_fault_of_the_worker_itself(scene: Scene, hardhat: Hardhat, fault: 
     ["redirect", *(pytest.param(name, marks=pytest.mark.exhaustive) for name in ("portal", "403", "links", "token"))],
 )
 def test_start_page_from_a_filter_is_fetched_again(scene: Scene, fault: str) -> None:
-    root = scene.root("--allow-private", "on", "--host-rate", "40")
+    root = scene.root(*OPTIONS, "--host-rate", "40")
     for name in ("alice", "bob"):
         scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
     wait_for_polls(root)
@@ -188,7 +188,7 @@ def test_start_page_from_a_filter_is_fetched_again(scene: Scene, fault: str) -> 
 
 @pytest.mark.slow
 def test_crawl_does_not_end_on_a_start_page_that_one_worker_has_seen(scene: Scene) -> None:
-    root = scene.root("--allow-private", "on", "--host-rate", "40")
+    root = scene.root(*OPTIONS, "--host-rate", "40")
     for name in ("alice", "bob", "carol"):
         scene.worker(root, *OPTIONS, "--contact", f"{name}@example.org", name=name)
     wait_for_polls(root)
@@ -222,7 +222,7 @@ def test_crawl_does_not_end_on_a_start_page_that_one_worker_has_seen(scene: Scen
 
 
 def start_swarm(scene: Scene, *, rate: int = 20) -> Root:
-    root = scene.root("--allow-private", "on", "--host-rate", str(rate))
+    root = scene.root(*OPTIONS, "--host-rate", str(rate))
     start_workers(scene, root)
     return root
 
