@@ -75,9 +75,10 @@ def test_a_worker_without_an_overlay_copies_the_files(caller, lab, tmp_path):
     assert "take 101 MB, but this worker has no overlay" in declined["reason"]
 
 
-def test_random_operations_survive_a_killed_worker(caller, lab):
+@pytest.mark.parametrize("seeds", ["1 2", pytest.param("1 2 3", marks=pytest.mark.exhaustive)])
+def test_random_operations_survive_a_killed_worker(caller, lab, seeds):
     """With two workers, the first calls that raise are also repeated."""
-    arguments = ("operations.py", "1", "2", "3")
+    arguments = ("operations.py", *seeds.split())
     expected = run_plainly(caller, *arguments)
     worker = lab.start_worker("doomed", "--accept-code")
     process = caller.start(SWARM, "python", *SHARED, *arguments)
