@@ -71,6 +71,8 @@ class Postgres:
     port: int = 0
     process: subprocess.Popen[bytes] | None = None
     _numbers: Iterator[int] = attrs.Factory(lambda: itertools.count(1))
+    #: Creates and drops databases. A new connection for each statement would take as long as the statement.
+    _admin: psycopg.Connection[Any] | None = None
 
     def url(self, database: str = "postgres") -> str:
         return f"postgresql://root@127.0.0.1:{self.port}/{database}"
@@ -87,7 +89,8 @@ class Postgres:
             "fsync": "on" if self.durable else "off",
             "full_page_writes": "on" if self.durable else "off",
             "max_wal_size": "512MB",
-            "autovacuum_naptime": "10s",
+            # Each round starts a process for every database, even in an idle cluster.
+            "autovacuum_naptime": "10s" if self.durable else "5min",
         }
         options = [part for name, value in settings.items() for part in ("-c", f"{name}={value}")]
         with open(self.directory / "log", "ab") as log:
@@ -110,6 +113,8 @@ class Postgres:
         if self.process is None:
             return
         process, self.process = self.process, None
+        if self._admin is not None:
+            self._admin.close()
         process.send_signal(how)
         process.wait(TEST_TIMEOUT_S)
 
@@ -123,9 +128,14 @@ class Postgres:
             cursor = connection.execute(statement.encode())
             return cursor.fetchall() if cursor.description else []
 
+    def _administer(self, statement: str) -> psycopg.Cursor[Any]:
+        if self._admin is None or self._admin.closed:
+            self._admin = psycopg.connect(self.url(), autocommit=True)
+        return self._admin.execute(statement.encode())
+
     def new_database(self) -> str:
         """Create a database with an empty ledger and return its URL."""
-        if TEMPLATE not in [name for (name,) in self.execute("SELECT datname FROM pg_database")]:
+        if (TEMPLATE,) not in self._administer("SELECT datname FROM pg_database"):
             self.execute(f"CREATE DATABASE {TEMPLATE} TEMPLATE template0 ENCODING 'UTF8'")
             engine = open_engine(self.url(TEMPLATE))
             migrate(engine)
@@ -133,7 +143,7 @@ class Postgres:
         name = f"ledger_{next(self._numbers)}_{secrets.token_hex(4)}"
         # From version 15, the default is to copy through the WAL, which takes twice as long.
         strategy = "STRATEGY FILE_COPY" if int((self.directory / "data/PG_VERSION").read_text()) >= 15 else ""
-        self.execute(f"CREATE DATABASE {name} TEMPLATE {TEMPLATE} {strategy}")
+        self._administer(f"CREATE DATABASE {name} TEMPLATE {TEMPLATE} {strategy}")
         return self.url(name)
 
     @contextlib.contextmanager
@@ -173,7 +183,7 @@ class Postgres:
 
     def drop(self, url: str) -> None:
         """Drop a database, even if it has open connections."""
-        self.execute(f"DROP DATABASE IF EXISTS {url.rsplit('/', 1)[1]} WITH (FORCE)")
+        self._administer(f"DROP DATABASE IF EXISTS {url.rsplit('/', 1)[1]} WITH (FORCE)")
 
 
 @contextlib.contextmanager
@@ -181,7 +191,7 @@ def postgres_cluster(*, durable: bool) -> Iterator[Postgres]:
     """Run a temporary cluster.
 
     Args:
-        durable: enable fsync. This only affects what survives a power failure.
+        durable: enable fsync, which only affects what survives a power failure, and vacuum often.
     """
     directory = make_run_directory("swarm-pg")  # pytest's directory is private, and too long for a socket path
     try:
