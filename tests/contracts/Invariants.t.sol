@@ -22,15 +22,24 @@ contract InvariantsTest {
         targets[0] = address(_handler);
     }
 
-    function invariant_I1_balance_equals_liabilities() public view {
+    /// @dev Hardhat repeats all the random calls for each invariant function, so one function has all the checks.
+    function invariant_I1_I2_I3_I5_and_no_reentrancy() public view {
+        _checkBalanceEqualsLiabilities();
+        _checkEtherIsConserved();
+        _checkChannelsPayAtMostTheSignedAmount();
+        _checkTasksLeaveOpenOnce();
+        _checkNoReentrancy();
+    }
+
+    function _checkBalanceEqualsLiabilities() private view {
         require(address(_escrow).balance == _handler.owed(), "I1: ether held differs from what is owed");
     }
 
-    function invariant_I2_ether_is_conserved() public view {
+    function _checkEtherIsConserved() private view {
         require(address(_escrow).balance == _handler.ethIn() - _handler.ethOut(), "I2: ether appeared or vanished");
     }
 
-    function invariant_I3_channel_pays_at_most_the_signed_amount() public view {
+    function _checkChannelsPayAtMostTheSignedAmount() private view {
         require(!_handler.settledFell(), "I3: settled fell");
         for (uint256 i = 0; i < 3; ++i) {
             address requester = _handler.requesters(i);
@@ -44,7 +53,7 @@ contract InvariantsTest {
         }
     }
 
-    function invariant_I5_a_task_leaves_open_once() public view {
+    function _checkTasksLeaveOpenOnce() private view {
         require(!_handler.paidMoreThanOnce(), "I5: a completion paid another amount than the reward");
         for (uint256 i = 0; i < _handler.idCount(); ++i) {
             (uint256 closings, bool open) = _handler.closingsAt(i);
@@ -53,7 +62,7 @@ contract InvariantsTest {
     }
 
     /// @dev Recording a re-entry exceeds the payee's gas stipend, so a re-entry would show up as a credit.
-    function invariant_no_reentrancy() public view {
+    function _checkNoReentrancy() private view {
         ReenteringWorker worker = ReenteringWorker(payable(_handler.workers(3)));
         require(worker.reentries() == 0 && _escrow.balanceOf(address(worker)) == 0, "a payee re-entered");
     }
