@@ -75,10 +75,12 @@ def live_api(tmp_path: Path) -> Iterator[LiveApi]:
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("examples", [4, pytest.param(12, marks=pytest.mark.exhaustive)])
 @pytest.mark.parametrize("subjects", ["tasks,results", "jobs,schedules,queue,health,swarm", "workers,rules"])
-def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str) -> None:
+def test_api_conforms_to_its_openapi_document(live_api: LiveApi, subjects: str, examples: int) -> None:
     tags = [option for subject in subjects.split(",") for option in ("--include-tag", subject)]
     options = ["--config-file", str(HERE / "schemathesis.toml"), "run", *tags]  # all checks run by default
+    options += ["--max-examples", str(examples)]
     if settings().derandomize:  # only --hypothesis-profile=search tries every boundary value, which takes a minute
         options += ["--phases", "examples,fuzzing,stateful"]
     keys = {f"{role.upper()}_KEY": key or "" for role, key in live_api.keys.items()}
