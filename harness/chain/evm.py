@@ -61,6 +61,13 @@ class _Decoded(PragueTypedTransaction):
         self.get_sender()
 
 
+class _PlainState(PragueState):
+    """A state that does not look up the system contracts each time it is opened. The escrow uses none of them."""
+
+    def set_system_contracts(self) -> None:
+        pass
+
+
 @attrs.frozen
 class Transaction:
     """A decoded EIP-1559 transaction."""
@@ -201,7 +208,7 @@ class Evm:
             base_fee_per_gas=block.base_fee,
             excess_blob_gas=0,
         )
-        return State(PragueState(self._db, context, root), block)
+        return State(_PlainState(self._db, context, root), block)
 
 
 def contract_address(deployer: str) -> str:

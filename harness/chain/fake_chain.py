@@ -173,6 +173,14 @@ class FakeChain:
         block = Block(
             parent.number + 1, self._hash(), parent.timestamp + seconds, self.base_fee, parent.root, parent.held_wei
         )
+        if self.pool:
+            self._fill(block, skip)
+        self.blocks.append(block)
+        if self.finality_blocks is not None:
+            self.finalized = max(self.finalized, block.number - self.finality_blocks)
+        return block
+
+    def _fill(self, block: Block, skip: frozenset[str]) -> None:
         state = self._state_after(block)
         ready = True
         while ready:
@@ -191,10 +199,6 @@ class FakeChain:
         if block.transactions:
             block.root = state.root()
             assert state.ether(CONTRACT) == block.held_wei, "the contract's balance does not match its events"
-        self.blocks.append(block)
-        if self.finality_blocks is not None:
-            self.finalized = max(self.finalized, block.number - self.finality_blocks)
-        return block
 
     def _lacks_gas(self, tx: Transaction) -> bool:
         if not self.event_gas:
