@@ -16,6 +16,7 @@ from rendezvous.ledger.policy.retry import COOL_OFF_S
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.manifest import Look
 from swarm.stored_text import read_unverified_pages
+from tests.seeds import list_combinations, list_seeds
 
 pytestmark = pytest.mark.slow
 
@@ -249,7 +250,7 @@ def count_requests(fleet):
 
 @pytest.mark.parametrize(
     "fault",
-    [pytest.param(name, marks=() if name in ("portal", "403") else pytest.mark.exhaustive) for name in FAULTS],
+    [pytest.param(name, marks=() if name == "portal" else pytest.mark.exhaustive) for name in FAULTS],
 )
 def test_a_tenth_of_fifty_workers_cannot_spoil_a_job(tmp_path, fault):
     pages, rate_per_s = 300, 8.0
@@ -264,8 +265,7 @@ def test_a_tenth_of_fifty_workers_cannot_spoil_a_job(tmp_path, fault):
         assert took_s <= 1.5 * pages / rate_per_s
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-@pytest.mark.parametrize("workers", [2, 3])
+@pytest.mark.parametrize(("workers", "fault"), list_combinations([2, 3], list(FAULTS)))
 def test_faulty_worker_that_fetches_the_first_page_gets_no_result_accepted(tmp_path, workers, fault):
     with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
         alice, *others = fleet.workers.values()
@@ -293,7 +293,7 @@ def test_fault_that_begins_during_a_job_spoils_no_page(tmp_path, fault):
         assert list_blamed(fleet) == {alice.ref.address}
 
 
-@pytest.mark.parametrize("workers", [3, 50])
+@pytest.mark.parametrize("workers", [3, pytest.param(50, marks=pytest.mark.exhaustive)])
 def test_dead_links_cost_few_repeats(tmp_path, workers):
     with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
         dead = {}
@@ -311,7 +311,7 @@ def test_dead_links_cost_few_repeats(tmp_path, workers):
         assert not list_blamed(fleet)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", list_seeds(3))
 def test_dead_links_do_not_excuse_a_worker_that_gets_404_for_every_page(tmp_path, seed):
     with open_swarm(tmp_path, rate_per_s=8.0, seed=seed) as fleet:
         alice, *_ = fleet.workers.values()
@@ -388,8 +388,7 @@ def test_varied_notice_that_has_every_field_is_not_accepted_silently(tmp_path, w
         assert count_layouts(fleet)["notice"] <= (gaps if workers == 2 else 0)
 
 
-@pytest.mark.parametrize("reason", ["forbidden", BANNED])
-@pytest.mark.parametrize("after_s", [0.0, 0.25, 0.8])
+@pytest.mark.parametrize(("reason", "after_s"), list_combinations(["forbidden", BANNED], [0.0, 0.25, 0.8]))
 def test_403_that_begins_during_a_short_job_neither_fails_nor_delays_a_page(tmp_path, reason, after_s):
     with open_swarm(tmp_path, rate_per_s=40.0) as fleet:
         serve_with_fault(fleet, [], None)

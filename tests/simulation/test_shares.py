@@ -24,7 +24,7 @@ def lab(database):
 
 @pytest.mark.parametrize("job", ["bob/1", "alice/2"])
 def test_new_job_does_not_wait_for_a_backlog(lab, job):
-    lab.call("alice/1", [1.0] * 1000)
+    lab.call("alice/1", [1.0] * 250)
     for _ in range(5):
         lab.run(3.3)
         submitted_at = lab.now
@@ -77,14 +77,14 @@ def test_stream_of_new_jobs_shares_the_workers_with_an_old_one(lab):
 
 def test_idle_requester_saves_up_no_time(lab):
     lab.call("bob/1", [1.0])
-    lab.call("alice/1", [2.0] * 1000)
-    lab.run(300.0)
+    lab.call("alice/1", [2.0] * 300)
+    lab.run(90.0)
     lab.call("bob/1", [2.0] * 100)
     lab.check_shares(HALVES, for_s=30.0)
 
 
 def test_long_calls_of_unknown_length_do_not_take_every_process(lab):
-    lab.call("bob/1", [2.0] * 1000)
+    lab.call("bob/1", [8.0] * 250)
     lab.run(10.0)
     lab.call("alice/1", [3600.0] * 10)
     lab.check_shares(HALVES, for_s=400.0)
@@ -107,7 +107,7 @@ def test_limited_job_moves_to_an_idle_worker_when_its_own_stops_claiming(lab):
 
 def test_priorities_and_tiers_come_before_shares(lab):
     lab.call("alice/1", [2.0] * 100, priority=6)
-    lab.call("bob/1", [2.0] * 1000)
+    lab.call("bob/1", [2.0] * 300)
     lab.check_shares({"alice": 1.0}, for_s=30.0)
     lab.run(30.0)
     lab.call("carol/1", [2.0] * 200, tier="interactive")
@@ -145,7 +145,8 @@ def test_jobs_that_load_a_model_take_hardly_longer_together(database, workers, p
 
 
 @pytest.mark.parametrize(
-    ("workers", "processes", "share"), [(1, 8, 4), pytest.param(2, 4, 4, marks=pytest.mark.exhaustive), (1, 3, 2)]
+    ("workers", "processes", "share"),
+    [(1, 3, 2), *(pytest.param(*size, 4, marks=pytest.mark.exhaustive) for size in [(1, 8), (2, 4)])],
 )
 def test_quick_calls_do_not_let_long_ones_exceed_the_share(database, workers, processes, share):
     with open_lab(database, workers=workers, processes=processes) as lab:

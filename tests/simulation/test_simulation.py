@@ -13,6 +13,7 @@ from harness.simulation.planted import Bug, plant
 from harness.simulation.simulation import Simulation, Size
 from rendezvous.ledger.db.engine import open_engine
 from rendezvous.ledger.db.migrate import migrate
+from tests.seeds import list_seeds
 
 pytestmark = pytest.mark.slow
 
@@ -37,7 +38,7 @@ def simulate(
     return run
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", list_seeds(6, in_ci=2))
 def test_every_task_finishes_exactly_once(seed: int, template: Path, tmp_path: Path) -> None:
     run = simulate(seed, template, tmp_path)
     assert not run.checker.unfinished
