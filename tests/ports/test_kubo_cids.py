@@ -32,7 +32,7 @@ SIZES = [
     2 * LEAF_BYTES - 1,
     2 * LEAF_BYTES,
     2 * LEAF_BYTES + 1,
-    64 * LEAF_BYTES,
+    pytest.param(64 * LEAF_BYTES, marks=pytest.mark.exhaustive),
 ]
 
 

@@ -248,12 +248,13 @@ def test_relative_links_on_error_page_are_bounded(world: World) -> None:
 
 
 @pytest.mark.slow
-def test_filter_combinations_are_bounded(world: World) -> None:
+@pytest.mark.parametrize("choices", [5, pytest.param(8, marks=pytest.mark.exhaustive)])
+def test_filter_combinations_are_bounded(world: World, choices: int) -> None:
     crawl = Crawl(world)
     page = crawl.fetch()
     assert page is not None
     crawl.report_links(page[1], "/shoes", text="the first page")
-    filters = {name: range(8) for name in ("colour", "size", "brand", "order")}
+    filters = {name: range(choices) for name in ("colour", "size", "brand", "order")}
     fetched = []
     while (page := crawl.fetch()) is not None:
         path, _, query = page[0].removeprefix(SITE).partition("?")
@@ -265,7 +266,7 @@ def test_filter_combinations_are_bounded(world: World) -> None:
         crawl.report_links(page[1], *outlinks, text=f"text of {page[0]}", rows="" if path == "/shoes" else path)
 
     assert {f"{SITE}/shoe/1", f"{SITE}/shoe/2"} <= set(fetched)
-    assert len(fetched) < 9**4 / 4
+    assert len(fetched) < (choices + 1) ** 4 / 4
 
 
 def test_query_parameter_order_is_ignored(world: World) -> None:
@@ -395,7 +396,18 @@ def test_a_new_row_releases_the_links_that_a_quota_held(world):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("changing", ["rows", "text"], ids=["dated heading", "random sidebar"])
+@pytest.mark.parametrize(
+    ("database", "changing"),
+    [
+        pytest.param("sqlite", "text", id="sqlite-random sidebar"),
+        pytest.param("sqlite", "rows", id="sqlite-dated heading", marks=pytest.mark.exhaustive),
+        pytest.param(
+            "postgresql", "text", id="postgresql-random sidebar", marks=[pytest.mark.postgres, pytest.mark.exhaustive]
+        ),
+        pytest.param("postgresql", "rows", id="postgresql-dated heading", marks=pytest.mark.postgres),
+    ],
+    indirect=["database"],
+)
 def test_a_calendar_ends_although_every_page_differs(world, changing):
     crawl = Crawl(world)
     pages = 0
