@@ -23,6 +23,7 @@ from urllib.parse import parse_qs
 
 import pytest
 
+from harness.forked_scrapy import running_scrapy_server
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, ChildProcess, Root, Scene, command, until
 from harness.sites import Page, ReceivedRequest, open_site, redirect, reply
@@ -47,10 +48,26 @@ def root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
         yield root
 
 
-def start(root: Root, directory: Path, *arguments: str, **env: str) -> ChildProcess:
+@pytest.fixture(scope="module")
+def volunteer_root(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Root]:
+    """A root whose only worker is not trusted."""
+    with Scene(tmp_path_factory.mktemp("volunteer")) as scene:
+        options = ("--p2p", "off", "--allow-private", "on")
+        root = scene.root(*options, "--host-rate", "0")
+        scene.worker(root, *options, name="volunteer")
+        yield root
+
+
+@pytest.fixture(scope="module")
+def python() -> Iterator[str]:
+    with running_scrapy_server() as interpreter:
+        yield interpreter
+
+
+def start(root: Root, directory: Path, *arguments: str, python: str = sys.executable, **env: str) -> ChildProcess:
     (directory / "runspider.log").unlink(missing_ok=True)
     env |= {"SWARM_PROFILE": str(root.scene.directory / "profile.json"), "XDG_STATE_HOME": str(directory / "state")}
-    argv = ["swarm", "runspider", *arguments, "--python", sys.executable]
+    argv = ["swarm", "runspider", *arguments, "--python", python]
     process = ChildProcess("runspider", argv, log=directory / "runspider.log", env=env)
     root.scene.running.append(process)
     return process
@@ -93,14 +110,16 @@ def feature_pages() -> dict[str, Page]:
     }
 
 
-def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(root: Root, tmp_path: Path) -> None:
+def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(
+    root: Root, python: str, tmp_path: Path
+) -> None:
     with open_site(feature_pages()) as site:
         arguments = [str(FEATURES), "-a", f"site={site.url}", "-L", "INFO", "-O"]
         plain = [sys.executable, "-m", "scrapy", "runspider", *arguments, str(tmp_path / "plain.jsonl")]
         subprocess.run(plain, check=True, capture_output=True, cwd=tmp_path)
         site.requests.clear()
         arguments += [str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"]
-        log = finish(start(root, tmp_path, *arguments), code=4)
+        log = finish(start(root, tmp_path, *arguments, python=python), code=4)
 
     assert read_items(tmp_path / "swarm.jsonl") == read_items(tmp_path / "plain.jsonl")
     assert len(read_items(tmp_path / "swarm.jsonl")) == 20
@@ -125,7 +144,7 @@ def test_spider_yields_the_same_items_as_plain_scrapy_and_leaks_no_secret(root: 
 
 
 def test_proxies_are_used_as_in_plain_scrapy_and_their_passwords_stay_out_of_items(
-    root: Root, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    root: Root, python: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def echo(request: ReceivedRequest) -> bytes:
         return reply(
@@ -141,7 +160,8 @@ def test_proxies_are_used_as_in_plain_scrapy_and_their_passwords_stay_out_of_ite
         plain = [sys.executable, "-m", "scrapy", "runspider", *arguments, str(tmp_path / "plain.jsonl")]
         subprocess.run(plain, check=True, capture_output=True, cwd=tmp_path)
         monkeypatch.setenv("http_proxy", proxy.url)
-        log = finish(start(root, tmp_path, *arguments, str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"), code=4)
+        arguments += [str(tmp_path / "swarm.jsonl"), "-a", "unsupported=1"]
+        log = finish(start(root, tmp_path, *arguments, python=python), code=4)
 
     items = {item.pop("path"): item for item in read_items(tmp_path / "swarm.jsonl")}
     assert items["accent"] == {"proxy": proxy.url, "body": "u:thé".encode("latin-1").hex()}
@@ -169,9 +189,10 @@ def choose_downloads(part: str, url: str, output: Path) -> list[str]:
     return [str(DOWNLOADS), *(word for value in values for word in ("-a", value)), "-L", "INFO", "-O", str(output)]
 
 
-def test_named_download_handler_is_overruled_for_http(root: Root, tmp_path: Path) -> None:
+def test_named_download_handler_is_overruled_for_http(root: Root, python: str, tmp_path: Path) -> None:
     with open_site(DOWNLOAD_PAGES) as site:
-        log = finish(start(root, tmp_path, *choose_downloads("handlers", site.url, tmp_path / "items.jsonl")))
+        arguments = choose_downloads("handlers", site.url, tmp_path / "items.jsonl")
+        log = finish(start(root, tmp_path, *arguments, python=python))
 
     assert read_items(tmp_path / "items.jsonl") == [
         {"path": "/page", "handler": "other", "body": "tea"},
@@ -182,31 +203,32 @@ def test_named_download_handler_is_overruled_for_http(root: Root, tmp_path: Path
     assert log.count("DOWNLOAD_HANDLERS_BY_NAME is overruled") == log.count("meta['download_handler'] is over") == 1
 
 
-def test_bodies_are_written_to_files_as_in_plain_scrapy(root: Root, tmp_path: Path) -> None:
+def test_bodies_are_written_to_files_as_in_plain_scrapy(root: Root, python: str, tmp_path: Path) -> None:
     with open_site(DOWNLOAD_PAGES) as site:
         plain = choose_downloads("files", site.url, tmp_path / "plain.jsonl")
         subprocess.run([sys.executable, "-m", "scrapy", "runspider", *plain], check=True, capture_output=True)
-        finish(start(root, tmp_path, *choose_downloads("files", site.url, tmp_path / "swarm.jsonl")))
+        finish(start(root, tmp_path, *choose_downloads("files", site.url, tmp_path / "swarm.jsonl"), python=python))
 
     items = read_items(tmp_path / "swarm.jsonl")
     assert items == read_items(tmp_path / "plain.jsonl")
     assert {item["path"]: item["body"] for item in items} == {"/page": "tea", "/target": "tea", "/empty": ""}
 
 
-def test_only_unhandled_download_errors_make_a_run_incomplete(root: Root, tmp_path: Path) -> None:
+def test_only_unhandled_download_errors_make_a_run_incomplete(root: Root, python: str, tmp_path: Path) -> None:
     output = tmp_path / "items.jsonl"
     with open_site(DOWNLOAD_PAGES) as site:
-        finish(start(root, tmp_path, *choose_downloads("harmless", site.url, output)))
-        log = finish(start(root, tmp_path, *choose_downloads("failures", site.url, output)), code=4)
+        finish(start(root, tmp_path, *choose_downloads("harmless", site.url, output), python=python))
+        log = finish(start(root, tmp_path, *choose_downloads("failures", site.url, output), python=python), code=4)
 
     assert "3 download errors that no errback handled" in log
     assert "1 request failed: connect" in log
 
 
-def test_redirect_loop_of_robots_txt_loses_no_page(root: Root, tmp_path: Path) -> None:
+def test_redirect_loop_of_robots_txt_loses_no_page(root: Root, python: str, tmp_path: Path) -> None:
     with open_site(DOWNLOAD_PAGES | {"/robots.txt": reply(b"", 302, {"Location": "/robots.txt"})}) as site:
         arguments = choose_downloads("files", site.url, tmp_path / "items.jsonl")
-        finish(start(root, tmp_path, *arguments, "-s", "ROBOTSTXT_OBEY=True", "-s", "REDIRECT_MAX_TIMES=2"))
+        arguments += ["-s", "ROBOTSTXT_OBEY=True", "-s", "REDIRECT_MAX_TIMES=2"]
+        finish(start(root, tmp_path, *arguments, python=python))
 
     assert len(read_items(tmp_path / "items.jsonl")) == 3
 
@@ -232,7 +254,9 @@ def quotes_site(directory: Path, held: dict[int, threading.Event]) -> Iterator[t
 
 
 @pytest.mark.parametrize("stop", ["kill the spider", "kill the command", "interrupt"])
-def test_resumed_spider_loses_no_item_and_fetches_no_page_twice(root: Root, tmp_path: Path, stop: str) -> None:
+def test_resumed_spider_loses_no_item_and_fetches_no_page_twice(
+    root: Root, python: str, tmp_path: Path, stop: str
+) -> None:
     output, release = tmp_path / "quotes.jsonl", threading.Event()
     output.write_text('{"text": "0"}\n')
     with quotes_site(tmp_path, {4: release}) as (paths, _):
@@ -251,7 +275,8 @@ def test_resumed_spider_loses_no_item_and_fetches_no_page_twice(root: Root, tmp_
             finish(first, code=130)
             assert len(read_items(output)) == 4
         release.set()
-        log = finish(start(root, tmp_path, *arguments, SWARM_URL=root.url))  # the first run had no SWARM_URL
+        # The first run had no SWARM_URL.
+        log = finish(start(root, tmp_path, *arguments, python=python, SWARM_URL=root.url))
 
     assert read_items(output) == [{"text": str(number)} for number in range(PAGES + 1)]
     assert Counter(paths) == {f"/page/{number}": 1 for number in range(1, PAGES + 1)}
@@ -325,20 +350,18 @@ class Cookies(scrapy.Spider):
 """
 
 
-def test_only_a_spiders_own_cookie_needs_a_trusted_worker(scene: Scene, tmp_path: Path) -> None:
-    options = ("--p2p", "off", "--allow-private", "on")
-    root = scene.root(*options, "--host-rate", "0")
-    scene.worker(root, *options, name="volunteer")
+def test_only_a_spiders_own_cookie_needs_a_trusted_worker(volunteer_root: Root, python: str, tmp_path: Path) -> None:
+    root = volunteer_root
     (spider := tmp_path / "cookies.py").write_text(COOKIE_SPIDER)
     page = reply(b"<p>tea</p>", headers={"Set-Cookie": "lang=en; Path=/", **HTML})
     with open_site(dict.fromkeys(("/first", "/second", "/account"), page)) as site:
         arguments = (str(spider), "-a", f"site={site.url}", "-L", "ERROR")
-        log = " ".join(finish(start(root, tmp_path, *arguments), code=1).split())
+        log = " ".join(finish(start(root, tmp_path, *arguments, python=python), code=1).split())
         assert {request.headers.get("cookie") for request in site.requests} == {None, "lang=en"}
         assert "the Cookie header counts as a credential" in log
         assert "add --trust-all-workers" in log
 
-        finish(start(root, tmp_path, *arguments, "--trust-all-workers"))
+        finish(start(root, tmp_path, *arguments, "--trust-all-workers", python=python))
         assert "sid=hunter2" in site.requests[-1].headers["cookie"]
 
 
@@ -360,10 +383,8 @@ class Links(scrapy.Spider):
 """
 
 
-def test_only_a_key_in_a_start_url_needs_a_trusted_worker(scene: Scene, tmp_path: Path) -> None:
-    options = ("--p2p", "off", "--allow-private", "on")
-    root = scene.root(*options, "--host-rate", "0")
-    scene.worker(root, *options, name="volunteer")
+def test_only_a_key_in_a_start_url_needs_a_trusted_worker(volunteer_root: Root, python: str, tmp_path: Path) -> None:
+    root = volunteer_root
     (spider := tmp_path / "links.py").write_text(LINK_SPIDER)
     pages = {
         "/": reply(b"", status=302, headers={"Location": "/list?api_key=redirect"}),
@@ -374,8 +395,9 @@ def test_only_a_key_in_a_start_url_needs_a_trusted_worker(scene: Scene, tmp_path
     with open_site(pages) as site:
         for name in ("url", "login"):
             arguments = ("-a", f"url={site.url}/", "-a", f"{name}={site.url}/?api_key=own")
-            log = finish(start(root, tmp_path, str(spider), *arguments), code=1)
+            log = finish(start(root, tmp_path, str(spider), *arguments, python=python), code=1)
             assert "a URL's api_key parameter counts as a credential" in " ".join(log.split())
 
-        finish(start(root, tmp_path, str(spider), "-a", f"url={site.url}/", "-s", f"FILES_STORE={tmp_path}/files"))
+        arguments = ("-a", f"url={site.url}/", "-s", f"FILES_STORE={tmp_path}/files")
+        finish(start(root, tmp_path, str(spider), *arguments, python=python))
         assert {request.target for request in site.requests} >= pages.keys()

@@ -2,7 +2,6 @@
 
 import json
 import sqlite3
-import sys
 from contextlib import closing, nullcontext
 from pathlib import Path
 from typing import NamedTuple
@@ -13,6 +12,7 @@ import pytest
 from markupsafe import escape
 
 from harness.crawls import read_incomplete
+from harness.forked_scrapy import running_scrapy_server
 from harness.patience import TEST_TIMEOUT_S
 from harness.preloaded import run
 from harness.scene import Scene, until
@@ -151,6 +151,12 @@ def root(tmp_path_factory):
         yield root
 
 
+@pytest.fixture(scope="module")
+def python():
+    with running_scrapy_server() as interpreter:
+        yield interpreter
+
+
 @pytest.fixture
 def browser(root):
     with httpx.Client(base_url=root.url, headers={"Origin": root.url}, timeout=TEST_TIMEOUT_S) as browser:
@@ -159,7 +165,7 @@ def browser(root):
 
 
 @pytest.mark.parametrize("case", SCENARIOS.values(), ids=SCENARIOS)
-def test_every_interface_gives_the_same_report(case, *, swarm, client, root, site, browser):
+def test_every_interface_gives_the_same_report(case, *, swarm, client, root, site, browser, python):
     site.pages |= SITE | case.pages
     options = [word for name, value in case.options.items() for word in (f"--{name}", str(value))]
     options += ["--name", f"{JOB_PREFIX}teas", "--save", "teas.toml"]
@@ -179,7 +185,7 @@ def test_every_interface_gives_the_same_report(case, *, swarm, client, root, sit
     if not case.options:
         check_list(case, swarm, site)
     if case.severity != "doubt" and not case.options:  # a spider has its own fields and limits
-        check_spider(case, swarm, site)
+        check_spider(case, swarm, site, python)
 
 
 def check_printed(case, result, *, is_quiet=False):
@@ -289,9 +295,9 @@ def check_job_file(case, swarm):
     check_printed(case, result)
 
 
-def check_spider(case, swarm, site):
+def check_spider(case, swarm, site, python):
     Path("teas.py").write_text(SPIDER.format(urls=[site.url + path for path in SITE | case.pages]))
-    command = ("runspider", "teas.py", "-O", "teas.jsonl", "--python", sys.executable)
+    command = ("runspider", "teas.py", "-O", "teas.jsonl", "--python", python)
 
     assert (swarm(*command).code, len(Path("teas.jsonl").read_text().splitlines())) == (case.code, case.rows)
     if case.strict_code != case.code:
@@ -361,11 +367,11 @@ def fill(site, *names, links=("/tree/a", "/tree/b")):
         (["/1", "/untitled"], "None", 4, "/untitled: IndexError"),
     ],
 )
-def test_a_spider_is_incomplete_unless_it_handles_its_errors(swarm, site, *, paths, errback, code, message):
+def test_a_spider_is_incomplete_unless_it_handles_its_errors(swarm, site, python, *, paths, errback, code, message):
     site.pages |= SITE | {"/forbidden": 403, "/untitled": "<p>Tea</p>"}
     spider = SPIDER.format(urls=[site.url + path for path in paths]).replace(".get()", ".getall()[0]")
     Path("teas.py").write_text(spider + START.format(errback=errback))
-    result = swarm("runspider", "teas.py", "-O", "teas.jsonl", "--python", sys.executable)
+    result = swarm("runspider", "teas.py", "-O", "teas.jsonl", "--python", python)
 
     assert result.code == code
     assert message in result.err
@@ -379,11 +385,11 @@ def test_a_spider_is_incomplete_unless_it_handles_its_errors(swarm, site, *, pat
         ("teas.jsonl", 0, "the spider was closed with the reason 'enough'"),
     ],
 )
-def test_a_spider_may_close_early_but_must_write_its_items(swarm, site, output, code, message):
+def test_a_spider_may_close_early_but_must_write_its_items(swarm, site, python, *, output, code, message):
     site.pages |= SITE
     close = '        raise scrapy.exceptions.CloseSpider("enough")'
     Path("teas.py").write_text(SPIDER.format(urls=[site.url]) + close)
-    result = swarm("runspider", "teas.py", "-O", output, "-L", "CRITICAL", "--python", sys.executable)
+    result = swarm("runspider", "teas.py", "-O", output, "-L", "CRITICAL", "--python", python)
 
     assert result.code == code
     assert message in " ".join(result.err.split())
