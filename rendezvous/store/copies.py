@@ -80,7 +80,7 @@ async def copy_manifests(ledger: Ledger, store: RootStore, woken: asyncio.Event,
             last = await ledger.read(lambda reader: reader.last_event_id())
             position = min(position, last)  # a ledger restored from a backup has fewer events
             while position < last:
-                position = await _copy_window(ledger, store, position, min(position + WINDOW_EVENTS, last))
+                position = await _copy_window(ledger, store, position, last)
                 await asyncio.to_thread(_write_checkpoint, file, Checkpoint(kubo, position))
         except SwarmError as exc:  # Kubo or the database is down or full; polls are not affected
             await retry.wait(exc)
@@ -111,8 +111,11 @@ class _Retry:
         self._delays, self._is_down = backoff(FIRST_RETRY_S, MAX_RETRY_S), False
 
 
-async def _copy_window(ledger: Ledger, store: RootStore, after: int, up_to: int) -> int:
-    """Copy the manifests of events in the range (after, up_to], and return ``up_to``."""
+async def _copy_window(ledger: Ledger, store: RootStore, after: int, last: int) -> int:
+    """Copy the manifests of the first events in the range (after, last], and return the ID at which they end."""
+    # A window counts events instead of IDs, because a restore skips a billion IDs.
+    end = await ledger.read(lambda reader: reader.nth_event_id(after, WINDOW_EVENTS))
+    up_to = last if end is None else min(end, last)
     manifests = await ledger.read(lambda reader: reader.inline_manifests(after, up_to))
     valid = []
     for cid, body in manifests:

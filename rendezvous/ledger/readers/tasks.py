@@ -282,6 +282,12 @@ class TaskReader(RepairedResultReader):
         # The counter never decreases, even if the newest events are deleted with their job.
         return self._database.row("SELECT max(value) AS id FROM counters WHERE name = 'event'").id or 0
 
+    def nth_event_id(self, after: int, number: int) -> int | None:
+        """Return the ID of the event that is ``number`` events after an ID, if any. IDs have gaps."""
+        sql = "SELECT id FROM events WHERE id > :after ORDER BY id LIMIT 1 OFFSET :skipped"
+        rows = self._database.rows(sql, after=after, skipped=number - 1)
+        return rows[0].id if rows else None
+
     def last_timestamp(self) -> float:
         """Return the time of the latest event or saved poll, or 0."""
         event = self._database.row("SELECT at FROM events ORDER BY id DESC LIMIT 1")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import sqlite3
 from collections.abc import AsyncIterator, Callable, Collection
 from pathlib import Path
 
@@ -13,6 +14,7 @@ from structlog.testing import capture_logs
 
 from harness.api import ApiHarness, Worker, running_api
 from harness.patience import TEST_TIMEOUT_S
+from rendezvous.ledger.db.counters import COUNTER_GAP
 from rendezvous.store import copies
 from rendezvous.store.copies import copy_manifests, wake_on_completion
 from rendezvous.store.directory import DirectoryStore
@@ -124,6 +126,22 @@ async def test_copying_resumes_from_checkpoint(tmp_path: Path, monkeypatch: pyte
 
         assert set(store.puts[:2]) == set(first)
         assert set(store.puts[2:]) == set(second)
+
+
+async def test_copying_crosses_the_event_ids_that_a_restore_skips(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(copies, "WINDOW_EVENTS", 4)
+    async with running_api(tmp_path) as api:
+        cids = await complete(api, await api.worker("bob"), 3)
+    with contextlib.closing(sqlite3.connect(tmp_path / "root/ledger.sqlite")) as ledger, ledger:
+        ledger.execute("UPDATE counters SET value = value + ? WHERE name = 'event'", (COUNTER_GAP,))
+
+    async with running_api(tmp_path) as api:
+        cids += await complete(api, await api.worker("carol"), 3)
+        store = FlakyStore(tmp_path / "kubo")
+        async with copying(api, store, tmp_path / "copies.json"):
+            await eventually(lambda: set(store.puts) == set(cids))
 
 
 @pytest.mark.parametrize("checkpoint", [None, b"nonsense", b'{"kubo": "another", "event": 1000000}'])
