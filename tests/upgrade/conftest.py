@@ -20,6 +20,12 @@ def scene(tmp_path: Path) -> Iterator[Scene]:
         yield opened
 
 
+@pytest.fixture(scope="module")
+def builds(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A directory for what one recorded worker has installed, so that the next need not install it again."""
+    return tmp_path_factory.mktemp("builds")
+
+
 @pytest.fixture
 def stored(scene: Scene) -> Path:
     """The root's data directory in format 1."""

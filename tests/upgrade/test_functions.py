@@ -3,7 +3,7 @@
 import hashlib
 import json
 import sys
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import pytest
 
@@ -31,15 +31,33 @@ def open_recorded_swarm(request, archive_name, ledger, options=ROOT_OPTIONS):
     directory = request.getfixturevalue("tmp_path_factory").mktemp("recording")
     extract_recording(archive_name, directory)
     home = directory / ledger
-    if ledger == "postgresql":
-        database = request.getfixturevalue("postgres").new_database()
-        engine = open_engine(database)
-        restore(engine, home / "ledger.pgdump")
-        engine.dispose()
-        run("swarm-root", "recovery", "confirm", "--yes", "--ledger", database).check_returncode()
-        options += ("--ledger", database)
-    with Scene(home) as scene:
-        yield scene.root(*options, waits=AWAIT_NOBODY)
+    with ExitStack() as stack:
+        if ledger == "postgresql":
+            postgres = request.getfixturevalue("postgres")
+            database = postgres.new_database()
+            stack.callback(postgres.drop, database)
+            engine = open_engine(database)
+            restore(engine, home / "ledger.pgdump")
+            engine.dispose()
+            run("swarm-root", "recovery", "confirm", "--yes", "--ledger", database).check_returncode()
+            options += ("--ledger", database)
+        yield stack.enter_context(Scene(home)).root(*options, waits=AWAIT_NOBODY)
+
+
+@contextmanager
+def run_code_worker(root, builds, *options):
+    """Run the recorded worker. It takes the Pythons and environments in ``builds``, and leaves its own there."""
+    inputs = root.scene.directory / "worker-alice/inputs"
+    move_builds(builds, inputs)
+    worker = root.scene.worker(root, *WORKER_OPTIONS, "--accept-code", *options, name="alice")
+    yield
+    worker.kill()
+    move_builds(inputs, builds)
+
+
+def move_builds(source, target):
+    for workspace in list(source.glob("work-*")):
+        workspace.rename(target / workspace.name)
 
 
 @pytest.fixture(scope="module", params=FORMATS)

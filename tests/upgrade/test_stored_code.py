@@ -8,7 +8,7 @@ from swarm.client import Client
 from swarm.content.manifest import decode_manifest
 from swarm.content.serialization.codec import Codec
 from tests.upgrade.code_program import CALLS_BEFORE_STALL, SHAPES, TEAS
-from tests.upgrade.store_functions import CODE_PROGRAM, WORKER_OPTIONS, find_job
+from tests.upgrade.store_functions import CODE_PROGRAM, find_job
 from tests.upgrade.test_functions import (
     FORMATS,
     LEDGERS,
@@ -17,6 +17,7 @@ from tests.upgrade.test_functions import (
     list_calls_run_by,
     open_recorded_swarm,
     read_values,
+    run_code_worker,
 )
 
 pytestmark = pytest.mark.xdist_group("recorded-code")
@@ -28,9 +29,9 @@ def version(request):
 
 
 @pytest.fixture(scope="module", params=LEDGERS)
-def root(request, version, needs_sandbox):
-    with open_recorded_swarm(request, f"{FORMATS[version]}.code.tar.xz", request.param) as root:
-        root.scene.worker(root, *WORKER_OPTIONS, "--accept-code", name="alice")
+def root(request, version, builds, needs_sandbox):
+    archive = f"{FORMATS[version]}.code.tar.xz"
+    with open_recorded_swarm(request, archive, request.param) as root, run_code_worker(root, builds):
         yield root
 
 

@@ -7,8 +7,8 @@ import pytest
 from harness.scene import PROJECT, until
 from tests.upgrade.calls_program import NUMBERS, UNLUCKY
 from tests.upgrade.store_calls import PROGRAM, build_each_arguments, restore_project, run_in_project
-from tests.upgrade.store_functions import WORKER_OPTIONS, find_job
-from tests.upgrade.test_functions import LEDGERS, open_recorded_swarm
+from tests.upgrade.store_functions import find_job
+from tests.upgrade.test_functions import LEDGERS, open_recorded_swarm, run_code_worker
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("recorded-calls")]
 
@@ -17,13 +17,12 @@ DOUBLED = {"assam.txt": "6\n", "ceylon.txt": "8\n"}
 
 
 @pytest.fixture(scope="module", params=LEDGERS)
-def root(request, needs_sandbox):
+def root(request, builds, needs_sandbox):
     with open_recorded_swarm(request, "release_0.8.0.calls.tar.xz", request.param) as root:
         home = root.scene.directory
         restore_project(home)
-        tasks = str(home / "project" / PROGRAM)
-        root.scene.worker(root, *WORKER_OPTIONS, "--tasks", tasks, "--accept-code", name="alice")
-        yield root
+        with run_code_worker(root, builds, "--tasks", str(home / "project" / PROGRAM)):
+            yield root
 
 
 def run_swarm(root, *arguments, code=0):
