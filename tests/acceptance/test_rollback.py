@@ -38,7 +38,14 @@ def list_alerts(root: Root) -> set[str]:
 def confirm_after_alert(root: Root, code: str, *ledger: str) -> None:
     """Wait for an alert, and confirm access. Until then, the operator's key may be unable to list the alerts."""
     confirm = partial(run, "swarm-root", "recovery", "confirm", "--yes", "--data", str(root.data), *ledger)
-    until(lambda: confirm().returncode == 0 and code in list_alerts(root), f"the alert {code}", guard=[root.process])
+
+    def is_listed() -> bool:
+        alerts = list_alerts(root)
+        if "unavailable" in alerts:
+            confirm()
+        return code in alerts
+
+    until(is_listed, f"the alert {code}", guard=[root.process])
     confirm().check_returncode()
 
 
