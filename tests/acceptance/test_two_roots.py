@@ -29,8 +29,7 @@ from tests.acceptance.submitter import Submitter
 
 #: Set the variable to try other kills.
 SEED = int(os.environ.get("KILLS_SEED", "1"))
-SUBMISSIONS, TASKS_PER_SUBMISSION = 40, 15
-TOTAL = SUBMISSIONS * TASKS_PER_SUBMISSION
+SUBMISSIONS = 40
 WORKERS = ("alice", "bob", "carol", "dave", "erin", "frank")
 
 
@@ -47,8 +46,8 @@ def kubo(tmp_path: Path, needs_kubo: None) -> Iterator[Kubo]:
         yield daemon
 
 
-def test_swarm_survives_loss_of_one_root(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
-    options = ("--ledger", postgres.new_database(), "--ipfs", kubo.multiaddr, "--host-rate", "0")
+def test_swarm_survives_loss_of_one_root(scene: Scene, postgres_database: str, kubo: Kubo) -> None:
+    options = ("--ledger", postgres_database, "--ipfs", kubo.multiaddr, "--host-rate", "0")
     one = scene.root(*options, name="one")
     two = second_root(scene, one, *options)
 
@@ -76,8 +75,8 @@ def test_swarm_survives_loss_of_one_root(scene: Scene, postgres: Postgres, kubo:
     assert two.api.wait_done(later)["counts"] == {"completed": 1}
 
 
-def test_commands_move_to_the_second_root(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
-    options = ("--ledger", postgres.new_database(), "--ipfs", kubo.multiaddr, "--host-rate", "0", "--p2p", "off")
+def test_commands_move_to_the_second_root(scene: Scene, postgres_database: str, kubo: Kubo) -> None:
+    options = ("--ledger", postgres_database, "--ipfs", kubo.multiaddr, "--host-rate", "0", "--p2p", "off")
     one = scene.root(*options, "--allow-private", "on", name="one")
     two = second_root(scene, one, *options, "--allow-private", "on")
     until(lambda: two.url.encode() in one.api.call("GET", "/settings").raw, "both roots to be advertised")
@@ -100,8 +99,8 @@ def test_commands_move_to_the_second_root(scene: Scene, postgres: Postgres, kubo
     assert len(run("swarm", "results", env=login).stdout.splitlines()) == 10
 
 
-def test_misconfigured_second_root_exits_with_reason(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
-    ledger = postgres.new_database()
+def test_misconfigured_second_root_exits_with_reason(scene: Scene, postgres_database: str, kubo: Kubo) -> None:
+    ledger = postgres_database
     one = scene.root("--ledger", ledger, "--ipfs", kubo.multiaddr, "--p2p", "off", name="one")
     shared, stranger = scene.directory / "shared", scene.directory / "stranger"
     _share_swarm(one.data, shared)
@@ -127,8 +126,9 @@ def test_misconfigured_second_root_exits_with_reason(scene: Scene, postgres: Pos
     assert not (stranger / "ledger.sqlite").exists()
 
 
+@pytest.mark.parametrize(("worker_count", "batch_size"), [(4, 6), pytest.param(6, 15, marks=pytest.mark.exhaustive)])
 def test_tasks_complete_once_when_root_database_and_workers_are_killed(
-    scene: Scene, own_postgres: Postgres, kubo: Kubo
+    scene: Scene, own_postgres: Postgres, kubo: Kubo, worker_count: int, batch_size: int
 ) -> None:
     rng = random.Random(SEED)
     ledger = own_postgres.new_database()
@@ -137,12 +137,12 @@ def test_tasks_complete_once_when_root_database_and_workers_are_killed(
     two = second_root(scene, one, *options)
     workers = [
         scene.worker((one, two)[number % 2], "--p2p", "off", name=name, wait=False)
-        for number, name in enumerate(WORKERS)
+        for number, name in enumerate(WORKERS[:worker_count])
     ]
     for worker in workers:
         worker.wait_listed()
     job = one.api.submit([noop()])["job"]
-    batches = [[noop(sleep_s=0.2) for _ in range(TASKS_PER_SUBMISSION)] for _ in range(SUBMISSIONS)]
+    batches = [[noop(sleep_s=0.2) for _ in range(batch_size)] for _ in range(SUBMISSIONS)]
     roots = itertools.cycle((one, two))
     submitter = Submitter(job, lambda: next(roots).api, batches)
     victims = [rng.choice((one, two)), own_postgres, *rng.sample(workers, 2)]
@@ -153,9 +153,10 @@ def test_tasks_complete_once_when_root_database_and_workers_are_killed(
         _kill_and_start(victim, down_s=rng.uniform(0.0, 2.0))
     submitter.finish()
 
-    assert one.api.wait_done(job)["counts"] == {"completed": 1 + TOTAL}
+    total = 1 + SUBMISSIONS * batch_size
+    assert one.api.wait_done(job)["counts"] == {"completed": total}
     histories = _histories(ledger)
-    assert len(histories) == 1 + TOTAL
+    assert len(histories) == total
     for history in histories.values():
         assert_finished_once(history)
 
