@@ -40,7 +40,8 @@ STATIC_CHECKS: Final = {
 #: The longest come first, so that no core waits for the last one.
 CI_CHECKS: Final = {
     "drop-ins on Python 3.11": (
-        f"scripts/dev/oldest_python -q -n{CORES} --require-services -m 'not exhaustive' tests/swarm/apps/programs"
+        f"scripts/dev/oldest_python -q -n{CORES} --dist=loadgroup --require-services"
+        " -m 'not exhaustive and not other_python' tests/swarm/apps/programs"
         " --ignore=tests/swarm/apps/programs/files --ignore=tests/swarm/apps/programs/hosts"
         " tests/acceptance/test_hosts.py::test_a_file_that_the_script_never_closes_is_complete"
         " tests/upgrade/test_stored_drop_ins.py tests/acceptance/test_supplied_python.py"
@@ -63,7 +64,8 @@ RELEASE_CHECKS: Final = {
 }
 
 #: Each file stays in one process, so that its fixtures are created once. Every process must collect all tests.
-BY_FILE: Final = ("-q", f"-n{CORES}", "--dist=loadfile", "--no-loadscope-reorder")
+#: Even the quick tests wait for a third of their time.
+BY_FILE: Final = ("-q", f"-n{CORES + 1}", "--dist=loadfile", "--no-loadscope-reorder")
 #: Slow tests spend half of their time waiting for processes, so more of them run than there are cores.
 BY_GROUP: Final = (f"-n{CORES + 3}", "--dist=loadgroup", "--durations=0", "--durations-min=60")
 
