@@ -53,6 +53,11 @@ def unpack(version, directory):
     extract_recording(ARCHIVES[version], directory)
     for path in directory.rglob("*"):  # journals, private roots and caches expire
         os.utime(path, follow_symlinks=False)
+    archives = directory.parent / "for-hosts"  # shared by all tests, because packing a host's packages takes seconds
+    archives.mkdir(mode=0o700, exist_ok=True)
+    for home in directory.iterdir():
+        (cache := home / ".cache/task-swarm").mkdir(mode=0o700, parents=True)
+        (cache / "for-hosts").symlink_to(archives)
     return directory
 
 
