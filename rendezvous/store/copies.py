@@ -112,7 +112,7 @@ class _Retry:
 
 
 async def _copy_window(ledger: Ledger, store: RootStore, after: int, last: int) -> int:
-    """Copy the manifests of the first events in the range (after, last], and return the ID at which they end."""
+    """Copy the manifests of up to ``WINDOW_EVENTS`` events in (after, last], and return the last ID covered."""
     # A window counts events instead of IDs, because a restore skips a billion IDs.
     end = await ledger.read(lambda reader: reader.nth_event_id(after, WINDOW_EVENTS))
     up_to = last if end is None else min(end, last)

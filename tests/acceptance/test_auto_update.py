@@ -160,7 +160,7 @@ def upgrade(scene: Scene, root: Root, *edits: Edit) -> None:
     if not source.exists():
         for package in ("swarm", "rendezvous"):
             shutil.copytree(PROJECT / package, source / package)
-    for name, _, _ in EDITS:  # undo those of the last release
+    for name, _, _ in EDITS:  # undo the previous release's edits
         shutil.copy2(PROJECT / name, source / name)
     for name, old, new in (NEW_VERSION, *edits):
         text = (source / name).read_text()

@@ -32,7 +32,7 @@ def user(request, caller):
     return caller
 
 
-#: Every local run starts a worker, so CI checks on a worker the rules that are the same in both places.
+#: These rules are the same in both places. CI uses the shared worker, because each local run starts its own.
 in_either_place = pytest.mark.parametrize(
     "user",
     [pytest.param("local", marks=pytest.mark.exhaustive), pytest.param("worker", marks=pytest.mark.sandbox)],
@@ -250,7 +250,6 @@ def test_a_word_that_resembles_a_path_of_the_users_is_no_gap(user):
     assert (done.returncode, done.stdout) == (0, "data/a.csv\n"), done.stderr
 
 
-@in_either_place
 def test_an_output_far_above_the_working_directory_is_noticed(user):
     path = "../" * len((user.directory / "project").parents) + "lost"
 

@@ -325,10 +325,7 @@ print({value for value, _ in values})
 """
 
 
-@pytest.mark.parametrize(
-    ("path", "arguments", "edited"),
-    [("value.txt", [], "new"), pytest.param("../value", ["../value"], "", marks=pytest.mark.exhaustive)],
-)
+@pytest.mark.parametrize(("path", "arguments", "edited"), [("value.txt", [], "new"), ("../value", ["../value"], "")])
 def test_resuming_repeats_the_calls_of_both_lanes_if_only_compiled_code_has_read_an_edited_file(
     caller, path, arguments, edited
 ):

@@ -101,7 +101,7 @@ def test_gossip_resumes_after_a_restart_with_a_corrected_clock(scene):
     alice = scene.worker(root, name="alice")
     until(lambda: alice.listing().get("gossip"), "alice to hear gossip")
     root.process.stop()
-    root.scene = scene
+    root.scene = scene  # only the first start needs a new interpreter
     root.env = None
     root.start()
 

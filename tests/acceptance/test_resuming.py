@@ -75,29 +75,20 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
     assert "Reused the results of 24 of 24 calls." in done.stderr
 
 
-@pytest.mark.parametrize(
-    "parts",
-    [
-        pytest.param(["function", "module", "report", "input", "generated"], id="code and files"),
-        pytest.param(
-            ["argument", "report", "variable", "initializer", "global"], id="values", marks=pytest.mark.exhaustive
-        ),
-    ],
-)
-def test_only_an_edit_of_the_report_keeps_the_results(caller, lab, parts):
-    check_edits(caller, parts, "--files", "data", "--env", "LEVEL")
+def test_only_an_edit_of_the_report_keeps_the_results(caller, lab):
+    check_edits(caller, "--files", "data", "--env", "LEVEL")
 
 
 def test_only_an_edit_of_the_report_keeps_the_results_of_the_own_lane(caller):
-    check_edits(caller, [*PARTS[:4], "report", *PARTS[4:]], "--local")
+    check_edits(caller, "--local")
 
 
-def check_edits(caller, parts, *options):
+def check_edits(caller, *options):
     """Run the program once, and resume it after an edit of each part."""
     rng = random.Random(70)
     values = dict.fromkeys(PARTS, 1) | {"report": ""}
     earlier = None
-    for part in ["input", *parts]:
+    for part in ["input", *PARTS[:4], "report", *PARTS[4:]]:
         values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
         files = {"main.py": EDITED.format_map(values), "edited_module.py": f"def read(): return {values['module']}"}
         write_files(caller.directory, files | ({"data/input": str(values[part])} if part == "input" else {}))
@@ -172,9 +163,8 @@ def test_only_the_calls_that_have_read_a_changed_file_run_again(caller, lab):
 @pytest.mark.parametrize(
     ("lanes", "steps", "seed"),
     [
-        ("workers", 2, 80),
+        ("workers", 4, 80),
         ("both", 2, 81),
-        pytest.param("workers", 4, 80, marks=pytest.mark.exhaustive),
         pytest.param("both", 3, 81, marks=pytest.mark.exhaustive),
     ],
 )
@@ -398,7 +388,7 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize("ways", ["imported", "undelivered", "missing listed database appended updated report"])
 def test_every_way_to_read_a_file_makes_it_an_input(caller, lab, ways):
-    """The report is no input, so only its call is reused."""
+    """The report is not an input, so only its call is reused."""
     ways = ways.split()
     inputs = {f"data/{name}": "0" for name in ("imported", "appended", "updated", "undelivered")}
     inputs["settings.py"] = "def read(text=open('data/imported').read()):\n    return text\n"

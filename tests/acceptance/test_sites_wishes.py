@@ -19,7 +19,6 @@ from harness.services.postgres import Postgres
 from harness.two_roots import second_root
 
 CRAWL_DELAY_S = 2.0
-NAMES = ("alice", "bob", "carol", "dave", "erin")
 PAGES = 12
 #: The number of workers killed while holding a task. The last one is restarted immediately.
 KILLED = 3
@@ -37,7 +36,10 @@ def page(url: str, **more: Any) -> dict[str, Any]:
     return {"kind": "scrape", "urls": [url], "spec": {"extract": {"title": "h1::text"}}, **more}
 
 
-def test_crawl_delay_holds_across_roots_and_worker_crashes(scene: Scene, postgres: Postgres, kubo: Kubo) -> None:
+@pytest.mark.parametrize("count", [5, pytest.param(10, marks=pytest.mark.exhaustive)])
+def test_crawl_delay_holds_across_roots_and_worker_crashes(
+    scene: Scene, postgres: Postgres, kubo: Kubo, count: int
+) -> None:
     log = scene.directory / "requests.jsonl"
     site = scene.site(
         *("--pages", str(PAGES), "--delay", "0.7", "--crawl-delay", str(CRAWL_DELAY_S), "--log", str(log))
@@ -50,8 +52,8 @@ def test_crawl_delay_holds_across_roots_and_worker_crashes(scene: Scene, postgre
     two = second_root(scene, one, *options)
     worker_options = ("--slots", "2", "--allow-private", "on", "--p2p", "off")
     workers = [
-        scene.worker((one, two)[number % 2], *worker_options, name=name, wait=False)
-        for number, name in enumerate(NAMES)
+        scene.worker((one, two)[number % 2], *worker_options, name=f"worker-{number}", wait=False)
+        for number in range(count)
     ]
     for worker in workers:
         worker.wait_listed()

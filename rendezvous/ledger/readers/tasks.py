@@ -283,7 +283,7 @@ class TaskReader(RepairedResultReader):
         return self._database.row("SELECT max(value) AS id FROM counters WHERE name = 'event'").id or 0
 
     def nth_event_id(self, after: int, number: int) -> int | None:
-        """Return the ID of the event that is ``number`` events after an ID, if any. IDs have gaps."""
+        """Return the ID of the nth event after ``after``, or None if there are fewer. IDs have gaps."""
         sql = "SELECT id FROM events WHERE id > :after ORDER BY id LIMIT 1 OFFSET :skipped"
         rows = self._database.rows(sql, after=after, skipped=number - 1)
         return rows[0].id if rows else None
