@@ -27,7 +27,7 @@ PLANTED_IMPORTS = {
 }
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_imports_across_the_crawler_boundary_break_a_contract(tmp_path):
     for package in PACKAGES:
         shutil.copytree(PROJECT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__"))

@@ -119,14 +119,14 @@ def test_script_restarts_in_inactive_environment(script: str, tmp_path: Path) ->
     assert (result.returncode, result.stdout) == (0, f"{ROOT / script} --help\n"), result.stderr
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_restarted_script_runs() -> None:
     result = run_help("scripts/checks/simulate", sys.prefix)
     assert result.returncode == 0, result.stderr
     assert result.stdout.startswith("usage: ")
 
 
-@pytest.mark.slow
+@pytest.mark.exhaustive
 def test_every_script_prints_its_help() -> None:
     command = [sys.executable, "-I", "-c", RUN_ALL, str(ROOT), *SCRIPTS]
     result = subprocess.run(command, capture_output=True, text=True, timeout=TEST_TIMEOUT_S, check=False)

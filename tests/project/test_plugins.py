@@ -63,6 +63,7 @@ def test_the_default_run_counts_what_it_leaves_out(run_tests):
     ]
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("options", "expected"), [((), {}), (("--require-services",), {"service": "ERROR"})])
 def test_a_missing_service_is_named(run_tests, options, expected):
     outcomes, output = run_tests(KINDS, "-m", "redis", *options)
@@ -70,6 +71,7 @@ def test_a_missing_service_is_named(run_tests, options, expected):
     assert "sudo apt-get install redis-server" in output
 
 
+@pytest.mark.exhaustive
 def test_an_interrupted_run_continues_with_all_tests_that_have_not_passed(run_tests, tmp_path):
     source = """
         @pytest.fixture
@@ -92,6 +94,7 @@ def test_an_interrupted_run_continues_with_all_tests_that_have_not_passed(run_te
     assert outcomes == {"failed": "FAILED", "teardown": "ERROR", "killed": "PASSED"}
 
 
+@pytest.mark.exhaustive
 def test_a_module_fixture_is_created_in_only_one_process(run_tests):
     source = """
         @pytest.fixture(scope="module")
@@ -103,6 +106,7 @@ def test_a_module_fixture_is_created_in_only_one_process(run_tests):
     assert list(outcomes.values()) == ["PASSED"] * 4
 
 
+@pytest.mark.exhaustive
 def test_a_costly_test_must_be_marked(run_tests):
     source = """
         def test_costly():
@@ -116,6 +120,7 @@ def test_a_costly_test_must_be_marked(run_tests):
     assert "add @pytest.mark.slow" in output
 
 
+@pytest.mark.exhaustive
 def test_a_file_is_charged_for_a_server_that_is_still_running(run_tests):
     source = """
         def test_server():

@@ -56,6 +56,7 @@ def is_detected(bug: Bug, seed: int, directory: Path) -> bool:
     return False
 
 
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("bug", Bug)
 def test_injected_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
     failing_seed = next((seed for seed in range(MAX_SEEDS) if is_detected(bug, seed, tmp_path / str(seed))), None)
@@ -64,6 +65,7 @@ def test_injected_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
         Simulation(failing_seed, tmp_path).run()
 
 
+@pytest.mark.exhaustive
 def test_seed_replays_the_same_run(tmp_path: Path) -> None:
     traces: list[list[str]] = []
     for name in ("once", "again"):
