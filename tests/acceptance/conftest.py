@@ -10,7 +10,7 @@ import pytest
 
 from harness.caller import Caller, create_environment
 from harness.code_swarm import CodeSwarm
-from harness.lab_hosts import open_lab
+from harness.lab_hosts import Lab, open_lab
 from harness.lab_hosts.caller import add_host, create_caller, prepare_caller
 from harness.package_index import write_files
 from harness.scene import Scene
@@ -82,19 +82,24 @@ def host_project(caller: Caller, tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="session")
-def ssh_lab(
+def host_lab(
     tmp_path_factory: pytest.TempPathFactory, needs_netns: None, needs_sandbox: None, needs_sshd: None
-) -> Iterator[Caller]:
-    """Start three hosts that share an installation, and yield the user who has added ``box`` and ``strict``."""
-    directory = tmp_path_factory.mktemp("ssh_lab")
-    with open_lab(directory / "lab") as hosts:
+) -> Iterator[Lab]:
+    """Start three hosts that share an installation. Use the ``xdist_group`` "ssh_hosts", because installing is slow."""
+    with open_lab(tmp_path_factory.mktemp("host_lab")) as hosts:
         hosts.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
         hosts.add_host("other", has_python=True, has_bubblewrap=True, cores=1)
         hosts.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
-        user = create_caller(directory, hosts.variables)
-        add_host(user, "box")
-        add_host(user, "strict")
-        yield user
+        yield hosts
+
+
+@pytest.fixture(scope="session")
+def ssh_lab(tmp_path_factory: pytest.TempPathFactory, host_lab: Lab) -> Caller:
+    """The user who has added ``box`` and ``strict``."""
+    user = create_caller(tmp_path_factory.mktemp("ssh_lab"), host_lab.variables)
+    add_host(user, "box")
+    add_host(user, "strict")
+    return user
 
 
 @pytest.fixture

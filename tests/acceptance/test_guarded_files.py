@@ -5,10 +5,9 @@ import subprocess
 
 import pytest
 
-from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host, count_calls, create_caller
 
-pytestmark = [pytest.mark.slow, pytest.mark.superuser, pytest.mark.xdist_group("guarded_files")]
+pytestmark = [pytest.mark.slow, pytest.mark.superuser, pytest.mark.xdist_group("ssh_hosts")]
 
 IN_USE = "a process here has locked, or has open for writing"
 UNNAMED = "an existing file that its arguments do not name"
@@ -81,21 +80,19 @@ MOVABLE = {
 }
 
 
-@pytest.fixture(scope="module")
-def caller(tmp_path_factory, needs_netns, needs_sandbox, needs_sshd):
-    directory = tmp_path_factory.mktemp("guarded")
-    with open_lab(directory / "lab") as lab:
-        host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1, login_script="ulimit -f 1000000")
-        mount = ["mount", "-t", "tmpfs", "-o", "size=400m", "small", "/var/tmp"]
-        subprocess.run(["nsenter", f"--target={host.pid}", "--mount", "--root", *mount], check=True)
-        caller = create_caller(directory, lab.variables, files=0)
-        add_host(caller, "box")
-        yield caller
+@pytest.fixture(scope="session")
+def caller(tmp_path_factory, host_lab):
+    host = host_lab.add_host("small", has_python=True, has_bubblewrap=True, cores=1, login_script="ulimit -f 1000000")
+    mount = ["mount", "-t", "tmpfs", "-o", "size=400m", "small", "/var/tmp"]
+    subprocess.run(["nsenter", f"--target={host.pid}", "--mount", "--root", *mount], check=True)
+    caller = create_caller(tmp_path_factory.mktemp("guarded"), host_lab.variables, files=0)
+    add_host(caller, "small")
+    return caller
 
 
 def run_cases(caller, *arguments):
     notices = caller.directory.with_name("notices")
-    done = caller.run("sh", "-c", 'exec swarm python --on box "$@" 2> "$0"', notices, *arguments)
+    done = caller.run("sh", "-c", 'exec swarm python --on small "$@" 2> "$0"', notices, *arguments)
     assert done.returncode == 0, notices.read_text()
     return dict(map(json.loads, done.stdout.splitlines())), " ".join(notices.read_text().split())
 
@@ -103,7 +100,7 @@ def run_cases(caller, *arguments):
 @pytest.fixture(scope="module")
 def fixed(caller):
     cases, notices = run_cases(caller, "--no-local", "guarded.py", *FIXED)
-    assert count_calls([notices])["box"] > len(FIXED), notices
+    assert count_calls([notices])["small"] > len(FIXED), notices
     assert "ran here" not in notices
     return cases, notices
 

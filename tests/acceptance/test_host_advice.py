@@ -9,14 +9,13 @@ from pathlib import Path
 import pytest
 
 from harness.caller import SWARM
-from harness.lab_hosts import open_lab
 from harness.lab_hosts.caller import add_host, create_caller
 from harness.package_index import write_files
 from swarm.content.locales import LOCALE_VARIABLES
 from swarm.system.process.xdg import locate_xdg_home
 from tests import invented_secrets
 
-pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("host_advice")]
+pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("ssh_hosts")]
 
 #: Both machines have the first locale, and only the caller has the second.
 COMMON_LOCALE = "en_US.UTF-8"
@@ -43,35 +42,30 @@ def read_prose(done):
 
 
 @pytest.fixture(scope="module")
-def lab(tmp_path_factory, needs_locales, needs_netns, needs_sandbox, needs_sshd):
-    with open_lab(tmp_path_factory.mktemp("lab")) as lab:
-        yield lab
-
-
-@pytest.fixture(scope="module")
-def caller(lab, tmp_path_factory):
+def caller(host_lab, tmp_path_factory, needs_locales):
     """Return a user who has added the host ``box``, as a first run has advised."""
     directory = tmp_path_factory.mktemp("advice")
-    host = lab.add_host("box", has_python=True, has_bubblewrap=True, cores=1)
+    host = host_lab.hosts["box"]
     subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", directory / COMMON_LOCALE], check=True)
-    shutil.copytree(directory / COMMON_LOCALE, host.path(f"/usr/lib/locale/{COMMON_LOCALE}"))
+    shutil.copytree(directory / COMMON_LOCALE, host.path(f"/usr/lib/locale/{COMMON_LOCALE}"), dirs_exist_ok=True)
     (directory / OWN_LOCALE).symlink_to(COMMON_LOCALE)
-    caller = create_caller(directory, {**lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
+    caller = create_caller(directory, {**host_lab.variables, "LOCPATH": str(directory), "BUILD": BUILD}, files=2)
     caller.variables = {name: value for name, value in caller.variables.items() if name not in LOCALE_VARIABLES}
     shutil.copytree(Path(__file__).parent / "programs/advice", caller.directory, dirs_exist_ok=True)
     write_files(caller.directory, FILES)
+    caller.forks = True
 
     advice = read_advice(run(caller, "swarm python --on box paced.py read"))
     assert advice == "swarm hosts add box"
     run(caller, f"{advice} --yes")
-    caller.forks = True
     return caller
 
 
-def test_a_host_that_is_awaited_gets_the_locale_and_no_secret(lab, caller, tmp_path):
+def test_a_host_that_is_awaited_gets_the_locale_and_no_secret(host_lab, caller, tmp_path):
     write_files(tmp_path / "documents", {**invented_secrets.FILES, "login": "sunflower\n", "notes.txt": "tea\n"})
     (tmp_path / "documents/login").chmod(0o600)
-    write_files(tmp_path, {"bin/ssh": f'#!/bin/bash\nexec {lab.directory}/bin/ssh "$@" < <(tee -a {tmp_path}/sent)\n'})
+    recorder = f'#!/bin/bash\nexec {host_lab.directory}/bin/ssh "$@" < <(tee -a {tmp_path}/sent)\n'
+    write_files(tmp_path, {"bin/ssh": recorder})
     (tmp_path / "bin/ssh").chmod(0o755)
     variables = {**invented_secrets.VARIABLES, "REGION": "eu-west-1", "LANG": COMMON_LOCALE, "HOME": str(tmp_path)}
     variables.update(PATH=f"{tmp_path}/bin:{caller.variables['PATH']}", XDG_CACHE_HOME=str(locate_xdg_home("cache")))
@@ -137,8 +131,8 @@ def test_the_advice_shares_a_listed_directory_and_then_its_withheld_file(caller)
     assert run(caller, read_advice(second)).stdout == "listing True helped\n"
 
 
-def test_a_program_with_one_call_for_each_process_is_told_how_to_use_a_larger_host(lab, caller):
-    lab.add_host("large", has_python=True, has_bubblewrap=True, cores=3)
+def test_a_program_with_one_call_for_each_process_is_told_how_to_use_a_larger_host(host_lab, caller):
+    host_lab.add_host("large", has_python=True, has_bubblewrap=True, cores=3)
 
     first = run(caller, "swarm python --on large one_each.py")
     assert "raise its own option for processes to 3" in read_prose(first)
@@ -173,8 +167,7 @@ def test_a_run_says_when_no_command_can_help(caller):
     assert done.stderr.count("out/link") == 1
 
 
-def test_without_user_namespaces_the_advice_is_for_the_administrator(lab, caller):
-    lab.add_host("strict", has_python=True, has_user_namespaces=False, cores=1)
+def test_without_user_namespaces_the_advice_is_for_the_administrator(caller):
     add_host(caller, "strict")
 
     early = run(caller, "swarm python --on strict -c 'import multiprocessing as m; m.Pool(2).apply(abs, [1])'")
