@@ -5,6 +5,7 @@ import io
 import os
 import pickletools
 import re
+import shutil
 import sqlite3
 import sys
 from contextlib import closing
@@ -61,6 +62,11 @@ def unpack(version, directory):
     return directory
 
 
+@pytest.fixture(scope="module")
+def host_packages(tmp_path_factory):
+    return tmp_path_factory.mktemp("host_packages")
+
+
 @pytest.fixture(scope="module", params=ARCHIVES)
 def release(request):
     return request.param
@@ -99,6 +105,21 @@ def resume(home, root):
     return messages
 
 
+def resume_on_host(home, shared):
+    """Do the same on a host. Recordings lack its third-party packages, so the tests unpack and compile those once."""
+    cache = home / "host/.cache/task-swarm/hosts"
+    link_packages(shared, cache)
+    messages = resume(home, None)
+    link_packages(cache, shared)
+    return messages
+
+
+def link_packages(source, target):
+    for packages in source.glob("packages-*"):
+        if not (target / packages.name).exists():
+            shutil.copytree(packages, target / packages.name, copy_function=os.link)
+
+
 def resume_unsandboxed(home, version):
     """Do the same for calls that ran on the program's own files. Their records are incomplete up to 0.5.0."""
     if version not in ("0.4.0", "0.5.0"):
@@ -132,11 +153,11 @@ def test_run_in_place_resumes_from_its_private_root(version, tmp_path):
 
 @pytest.mark.sandbox
 @pytest.mark.parametrize("version", WITH_HOSTS)
-def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path):
+def test_run_on_a_host_resumes_from_its_private_root(version, tmp_path, host_packages):
     home = unpack(version, tmp_path) / "on-host"
     cached = {path: path.read_bytes() for path in home.glob(f"{HOST_INPUTS}/*/data")}
 
-    messages = resume(home, None)
+    messages = resume_on_host(home, host_packages)
 
     assert "Reused the results of 2 of 5 calls." in messages
     assert "without a sandbox" not in messages
@@ -157,10 +178,10 @@ def test_added_hosts_are_listed(version, tmp_path):
 
 @pytest.mark.sandbox
 @pytest.mark.parametrize("version", WITH_ADDED_HOSTS)
-def test_run_on_an_added_host_resumes_without_options_for_its_files(version, tmp_path):
+def test_run_on_an_added_host_resumes_without_options_for_its_files(version, tmp_path, host_packages):
     home = unpack(version, tmp_path) / "added-host"
 
-    assert "Reused the results of 2 of 5 calls." in resume(home, None)
+    assert "Reused the results of 2 of 5 calls." in resume_on_host(home, host_packages)
 
     check_files(home)
 
