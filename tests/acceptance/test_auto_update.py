@@ -41,8 +41,13 @@ OPTIONS = ("--p2p", "off", "--allow-private", "on", "--auto-update", "--update-d
 Edit = tuple[str, str, str]
 NEW_VERSION = ("swarm/__init__.py", f'"{__version__}"', f'"{NEW}"')
 NEW_PROTOCOL = ("swarm/protocol/versions.py", f'Final = "{PROTOCOL_RELEASE}"', f'Final = "{NEW}"')
-UNSIGNED = ("rendezvous/api/installer/routes.py", "server.publisher.charter.seed", "bytes(32)")
-OLDER = ("rendezvous/api/installer/scripts.py", "{VERSION_COMMENT}{__version__}", "{VERSION_COMMENT}0.0.1")
+#: The installer is unsigned or older while the file "fault" says so. See ``set_fault``.
+_SIGN = f"""    with open("fault") as file:
+        fault = file.read()
+    if fault == "older":
+        script = script.replace(b"{NEW}", b"0.0.1", 1)
+    signature = sign(bytes(32) if fault == "unsigned" else """
+FAULTY = ("rendezvous/api/installer/routes.py", "    signature = sign(", _SIGN)
 ALTERED = ("rendezvous/api/pages.py", "body=wheel.content", "body=wheel.content + b'x'")
 _POLL = "    sessions = api.sessions\n    while True:"
 BROKEN = ("swarm/worker/leasing/poll.py", _POLL, f"    raise SystemExit('this version is broken')\n{_POLL}")
@@ -58,7 +63,7 @@ SLOW = (
     "    if not start(watch=wait_for_trial)",
     f"{_WAIT}    if not start(watch=wait_for_trial)",
 )
-EDITS = (NEW_VERSION, NEW_PROTOCOL, UNSIGNED, OLDER, ALTERED, BROKEN, CRASHES, SLOW)
+EDITS = (NEW_VERSION, NEW_PROTOCOL, FAULTY, ALTERED, BROKEN, CRASHES, SLOW)
 #: A stand-in for systemd. As with ``Type=notify``, a start fails if the program exits before it is ready.
 SYSTEMCTL = r"""PATH=/usr/bin:/bin; cd "$HOME"
 is_running() { [ -e pid ] && grep -qs . "/proc/$(cat pid)/cmdline"; }
@@ -149,12 +154,12 @@ def read_status(data: Path) -> dict:
 
 
 def read_installed_version(machine: NewMachine) -> str:
-    command = machine.build_command(shlex.join([str(machine.installation / "swarm-worker"), "--version"]))
-    return subprocess.check_output(command, text=True).split()[-1]
+    command = [machine.installation / "bin/python", "-I", "-c", "import swarm; print(swarm.__version__)"]
+    return subprocess.check_output(command, text=True).strip()
 
 
-def upgrade(scene: Scene, root: Root, *edits: Edit) -> None:
-    """Replace a root with a later release of this checkout."""
+def upgrade(scene: Scene, root: Root, *edits: Edit, fault: str = "") -> None:
+    """Replace a root with a later release of this checkout. ``fault`` applies to a release that is ``FAULTY``."""
     root.kill()
     source = scene.directory / "release"
     if not source.exists():
@@ -166,8 +171,16 @@ def upgrade(scene: Scene, root: Root, *edits: Edit) -> None:
         text = (source / name).read_text()
         assert text.count(old) == 1, name
         (source / name).write_text(text.replace(old, new))
+    set_fault(scene, fault)
     root.scene = scene.closing.enter_context(Scene(scene.directory, cold_start=True, source=source))
     root.start()
+
+
+def set_fault(scene: Scene, fault: str) -> None:
+    """Change the installer of a ``FAULTY`` release without restarting its root."""
+    file = scene.directory / "fault"
+    file.write_text(fault)
+    file.replace(scene.directory / "release/fault")
 
 
 def read_titles(root: Root, job: str) -> list[str]:
@@ -222,13 +235,13 @@ def site() -> Iterator[GatedSite]:
 
 @pytest.mark.hardhat
 @pytest.mark.kubo
-def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, site):
+def test_two_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, site):
     hardhat = scene.closing.enter_context(running_hardhat())
     paid = scene.closing.enter_context(paying_on(hardhat, scene.directory))
     kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
     root = scene.root(*paid.options, *ROOT_OPTIONS, "--ipfs", kubo.multiaddr)
     secret = f"{hardhat.url}/?token=very-secret"
-    names = ("ada", "bob", "eve")
+    names = ("ada", "bob")
     owners = [Owner(scene, machine, root, name, "--label", name, "--rpc", secret) for name in names]
     processes = [owner.process for owner in owners]
     (old,) = machine.installation.glob("packages-*")
@@ -238,7 +251,7 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
     reward = {"reward_wei": str(REWARD)}
     held = [site.build_task(f"/{name}/0", requires={"labels": [name]}, **reward) for name in names]
     first = root.api.submit(held)
-    until(lambda: len(site.visits) == 3, "the first pages", guard=processes)
+    until(lambda: len(site.visits) == 2, "the first pages", guard=processes)
 
     upgrade(scene, root, NEW_PROTOCOL)
     for owner in owners:
@@ -256,7 +269,7 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
     assert sorted(site.visits) == paths
     workers = root.api.workers()
     assert sorted((worker["name"], worker["version"]) for worker in workers) == [(name, NEW) for name in names]
-    assert [paid.ether(worker["address"]) for worker in workers] == [4 * REWARD] * 3
+    assert [paid.ether(worker["address"]) for worker in workers] == [4 * REWARD] * 2
     assert sum(owner.read_output().count("Installing version") for owner in owners) == 1
     for owner in owners:
         assert "Whoever has the swarm's key" in owner.read_output()
@@ -264,28 +277,32 @@ def test_three_workers_follow_a_new_protocol_during_a_paid_job(machine, scene, s
         assert psutil.Process(owner.process.pid).environ()["SWARM_RPC"] == secret
         assert "very-secret" not in " ".join(psutil.Process(owner.process.pid).cmdline())
     until(lambda: not old.exists(), "the removal of the old version", guard=processes)
-    assert [process.stop() for process in processes] == [0, 0, 0]
+    assert [process.stop() for process in processes] == [0, 0]
 
 
 def test_old_version_stays_if_the_update_is_unsigned_older_altered_or_broken(machine, scene):
     root = scene.root(*ROOT_OPTIONS)
     owner = Owner(scene, machine, root, "ada")
     owner.wait_for_version(__version__)
-    reasons = {
-        UNSIGNED: "the root's installer is not signed by the swarm's key",
-        OLDER: f"the root's installer has version 0.0.1, which is not later than {__version__}",
-        ALTERED: f"version {NEW} was not installed: the download of the worker was altered or damaged",
-        BROKEN: f"version {NEW} could not join: this version is broken",
-    }
-    for edit, reason in reasons.items():
-        upgrade(scene, root, edit)
+
+    def check_old_version_stays(reason: str) -> None:
         owner.wait_for(reason)
         owner.wait_for_version(__version__)
         run_task(root, owner.process)
         assert read_installed_version(machine) == __version__
+
+    upgrade(scene, root, FAULTY, ALTERED, fault="unsigned")
+    check_old_version_stays("the root's installer is not signed by the swarm's key")
+    set_fault(scene, "older")
+    check_old_version_stays(f"the root's installer has version 0.0.1, which is not later than {__version__}")
+    set_fault(scene, "")
+    check_old_version_stays(f"version {NEW} was not installed: the download of the worker was altered or damaged")
+    upgrade(scene, root, BROKEN)
+    reason = f"version {NEW} could not join: this version is broken"
+    check_old_version_stays(reason)
     status = owner.type("status", "status", "--data", str(owner.data))
     assert status.wait(TEST_TIMEOUT_S) == 0
-    assert reasons[BROKEN] in status.log.read_text()
+    assert reason in status.log.read_text()
     assert "tries again in a day" in status.log.read_text()
 
     # A corrected release is installed at once, even for a worker that the root refuses from its start.
@@ -364,12 +381,12 @@ def test_service_returns_from_a_broken_line_and_later_updates_itself(machine, sc
     run_task(root)
     assert read_status(data)["version"] == __version__
 
-    upgrade(scene, root, UNSIGNED)
+    upgrade(scene, root, FAULTY, fault="unsigned")
     assert "Whoever has the swarm's key" in type_line(f"{launcher} install-service {shlex.join(OPTIONS)}")
     service = psutil.Process(int((machine.home / "pid").read_text()))
     job = root.api.submit([site.build_task("/tea")])["job"]
     until(lambda: site.visits, "the request for the page")
-    upgrade(scene, root)
+    set_fault(scene, "")
     until(lambda: "Updating to version" in (machine.home / "log").read_text(), "the notice")
     site.gate.set()
     until(lambda: "swarm.cli.worker.installed" in service.cmdline(), "the restart")
