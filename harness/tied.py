@@ -35,13 +35,14 @@ def tied(argv: Sequence[str | Path], *, death_signal: signal.Signals = signal.SI
     return [_SETPRIV, "--pdeathsig", death_signal.name, "--", *map(str, argv)]
 
 
-def make_run_directory(name: str) -> Path:
+def make_run_directory(name: str, *, parent: Path | None = None) -> Path:
     """Create a temporary directory outside pytest's own, and remove any left by killed runs.
 
     Args:
         name: The prefix of the directory's name, which is followed by this run's PID.
+        parent: A place to use instead of the system's temporary directory.
     """
-    directory = Path(tempfile.mkdtemp(prefix=f"{name}-{os.getpid()}-"))
+    directory = Path(tempfile.mkdtemp(prefix=f"{name}-{os.getpid()}-", dir=parent))
     for other in directory.parent.glob(f"{name}-*-*"):
         match = re.fullmatch(rf"{re.escape(name)}-(\d+)-\w+", other.name)
         if match and not is_process_alive(int(match[1])):

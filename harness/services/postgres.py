@@ -30,6 +30,9 @@ from rendezvous.ledger.db.migrate import migrate
 
 BINARIES: Final = Path("/usr/lib/postgresql")
 TEMPLATE: Final = "ledger_template"
+_SHARED_MEMORY: Final = Path("/dev/shm")
+#: Room for the clusters of parallel test processes. Docker's default is only 64 MB.
+_MIN_SHARED_MEMORY_BYTES: Final = 4 * 1024**3
 
 
 def find_binary(name: str) -> Path:
@@ -48,6 +51,13 @@ def _server_user() -> dict[str, Any]:
         return {}
     user = pwd.getpwnam("postgres")
     return {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": []}
+
+
+def _find_memory_directory() -> Path | None:
+    """Return a file system in memory. A ledger has hundreds of files, which are slow to create and delete on a disk."""
+    if os.access(_SHARED_MEMORY, os.W_OK) and shutil.disk_usage(_SHARED_MEMORY).free >= _MIN_SHARED_MEMORY_BYTES:
+        return _SHARED_MEMORY
+    return None
 
 
 def _wait_until_ready(url: str, server: subprocess.Popen[bytes]) -> None:
@@ -191,9 +201,10 @@ def postgres_cluster(*, durable: bool) -> Iterator[Postgres]:
     """Run a temporary cluster.
 
     Args:
-        durable: enable fsync, which only affects what survives a power failure, and vacuum often.
+        durable: use the disk and fsync, which only affect what survives a power failure, and vacuum often.
     """
-    directory = make_run_directory("swarm-pg")  # pytest's directory is private, and too long for a socket path
+    # pytest's directory is private, and too long for a socket path.
+    directory = make_run_directory("swarm-pg", parent=None if durable else _find_memory_directory())
     try:
         as_user = _server_user()
         if as_user:
