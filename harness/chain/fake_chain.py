@@ -273,7 +273,7 @@ class FakeChain:
         if key not in self._views:
             if len(self._views) >= MAX_CACHED_VIEWS:
                 self._views.clear()
-            result = self._state_after(block).call(sender=CONTRACT, to=CONTRACT, data=data)
+            result = self._cached_state(block).call(sender=CONTRACT, to=CONTRACT, data=data)
             assert result.ok
             self._views[key] = result.output
         return self._views[key]

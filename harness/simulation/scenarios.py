@@ -12,10 +12,9 @@ from typing import Final
 
 import attrs
 
+from harness.empty_ledger import write_empty_ledger
 from harness.simulation.fleet import open_fleet
 from harness.simulation.sites import SimulatedSite
-from rendezvous.ledger.db.engine import open_engine
-from rendezvous.ledger.db.migrate import migrate
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.model import Transition
 
@@ -38,9 +37,7 @@ FAILING_HOST: Final = "storm.test"
 
 def new_database(path: Path) -> Path:
     """Create an empty ledger file."""
-    engine = open_engine(str(path))
-    migrate(engine)
-    engine.dispose()
+    write_empty_ledger(path)
     return path
 
 
