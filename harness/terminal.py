@@ -3,10 +3,12 @@
 import contextlib
 import os
 import re
+import signal
 import subprocess
 import termios
 import threading
 
+from harness import preloaded
 from harness.patience import TEST_TIMEOUT_S
 from harness.tied import tied
 
@@ -17,14 +19,21 @@ _TOKEN = re.compile(r"\x1b\[([0-9;?]*)([A-Za-z])|.", re.DOTALL)
 
 
 class Terminal:
-    """A running command. Leaving the context ends it."""
+    """A running command. Leaving the context ends it.
 
-    def __init__(self, command, env=(), *, columns=COLUMNS):
+    A command that begins with ``swarm``, ``swarm-root`` or ``swarm-worker`` may be ``forked``. It then has no input.
+    """
+
+    def __init__(self, command, env=(), *, columns=COLUMNS, forked=False):
         self._controller, terminal = os.openpty()
         termios.tcsetwinsize(terminal, (24, columns))
         environment = {name: value for name, value in os.environ.items() if name not in ("COLUMNS", "LINES")}
-        streams = dict.fromkeys(("stdin", "stdout", "stderr"), terminal)
-        self.process = subprocess.Popen(tied(command), env=environment | {"TERM": "xterm", **dict(env)}, **streams)
+        environment |= {"TERM": "xterm", **dict(env)}
+        if forked:
+            self.process = preloaded.Process(command[0], command[1:], out=terminal, err=terminal, env=environment)
+        else:
+            streams = dict.fromkeys(("stdin", "stdout", "stderr"), terminal)
+            self.process = subprocess.Popen(tied(command), env=environment, **streams)
         os.close(terminal)
         self._columns, self._chunks = columns, []
         self._reader = threading.Thread(target=self._read)
@@ -34,7 +43,7 @@ class Terminal:
         return self
 
     def __exit__(self, *_):
-        self.process.terminate()
+        self.process.send_signal(signal.SIGTERM)
         self.wait()
         os.close(self._controller)
 
@@ -77,8 +86,8 @@ class Terminal:
         return "\n".join("".join(line).rstrip() for line in lines).rstrip().splitlines()
 
 
-def read_screen(command, env=(), *, columns=COLUMNS):
+def read_screen(command, env=(), *, columns=COLUMNS, forked=False):
     """Run a command to its end, and return the lines that it leaves on the screen."""
-    with Terminal(command, env, columns=columns) as terminal:
+    with Terminal(command, env, columns=columns, forked=forked) as terminal:
         terminal.wait()
         return terminal.lines

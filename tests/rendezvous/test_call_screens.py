@@ -15,7 +15,6 @@ from tests.rendezvous.lab_job import BROKEN, BUNDLE, start_lab, start_sent_code
 
 pytestmark = pytest.mark.slow
 
-SWARM = (sys.executable, "-c", "from swarm.cli.swarm import main; main()")
 ROOT = (sys.executable, "-c", "from rendezvous.cli import main; main()")
 
 
@@ -27,7 +26,7 @@ def stage(tmp_path):
 
 def show(caller, *arguments):
     """Return a command's lines on a terminal, with single spaces."""
-    lines = read_screen([*SWARM, *arguments], {"SWARM_URL": caller.url, "SWARM_KEY": caller.key})
+    lines = read_screen(["swarm", *arguments], {"SWARM_URL": caller.url, "SWARM_KEY": caller.key}, forked=True)
     assert max(map(len, lines)) <= COLUMNS
     return [" ".join(line.split()) for line in lines]
 

@@ -12,7 +12,7 @@ import pytest
 from eth_account import Account
 
 from rendezvous.chain.keys import open_signer
-from rendezvous.chain.keystore import keystore_address, make_keystore, parse_key, unlock
+from rendezvous.chain.keystore import keystore_address, parse_key, unlock
 from rendezvous.cli import run
 from swarm.errors import ConfigurationError
 
@@ -38,9 +38,10 @@ def passphrase_file(tmp_path: Path) -> Path:
 
 @pytest.fixture(scope="module")
 def wallet(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, bytes]:
-    """Create one keystore for the module, because key derivation is deliberately slow."""
+    """Create a keystore with a cheap key derivation. The tests of ``new`` and ``import`` use the real one."""
     path, key = tmp_path_factory.mktemp("wallet") / "wallet.json", secrets.token_bytes(32)
-    make_keystore(path, PASSPHRASE, key=key)
+    path.write_text(json.dumps(Account.encrypt(key, PASSPHRASE, iterations=2)))
+    path.chmod(0o600)
     return path, key
 
 
