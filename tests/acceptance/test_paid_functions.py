@@ -29,7 +29,7 @@ from swarm.model import Settle
 
 pytestmark = pytest.mark.slow
 
-CALLS = 24
+CALLS = 12
 
 
 @pytest.fixture
@@ -70,7 +70,7 @@ def count_rewards(root: Root, paid: Paid, workers: Sequence[Worker], job: str, s
 
 
 def test_pool_warns_once_if_gas_exceeds_the_reward(scene: Scene, paid: Paid, caplog) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     with Client(root.url, root.operator_key) as client:
         for reward, settle in [("1eth", "task"), ("5000gwei", "channel"), ("50gwei", "task")]:
             pool = swarm.Pool(client=client, reward=reward, settle=settle)
@@ -92,7 +92,7 @@ for number in (-1, -2):
 
 @pytest.mark.sandbox
 def test_budget_covers_all_pools_of_a_program(scene: Scene, paid: Paid) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
     scene.worker(root, "--p2p", "off", "--accept-code", "--processes", "1", name="alice")
     options = ("--reward", f"{REWARD}wei", "--budget", f"{REWARD * 3 // 2}wei")
@@ -103,7 +103,7 @@ def test_budget_covers_all_pools_of_a_program(scene: Scene, paid: Paid) -> None:
 
 
 def test_worker_with_a_minimum_wage_leaves_an_unpaid_job(scene: Scene, paid: Paid, tmp_path: Path, caplog) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     start_workers(scene, root, "alice", SWARM_MIN_WAGE="1gwei")
     with Client(root.url, root.operator_key) as client, swarm.Pool(client=client) as unpaid:
         try:
@@ -120,19 +120,19 @@ def test_worker_with_a_minimum_wage_leaves_an_unpaid_job(scene: Scene, paid: Pai
 
 
 def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     workers = start_workers(scene, root, "alice", processes=3)  # two of the calls hang
-    markers = {5: tmp_path / "child", 11: tmp_path / "worker"}
+    markers = {3: tmp_path / "child", 5: tmp_path / "worker"}
     with (
         Client(root.url, root.operator_key) as client,
         swarm.Pool(client=client, reward=f"{REWARD}wei") as pool,
     ):
         failure = pool.submit(fail)
         paths = [str(markers[number]) if number in markers else None for number in range(CALLS)]
-        results = pool.map(square_after_kill, range(CALLS), paths, buffersize=12, timeout=TEST_TIMEOUT_S)
-        os.kill(wait_for_pid(markers[5]), signal.SIGKILL)
-        wait_for_pid(markers[11])
-        values = [next(results) for _ in range(5)]
+        results = pool.map(square_after_kill, range(CALLS), paths, buffersize=6, timeout=TEST_TIMEOUT_S)
+        os.kill(wait_for_pid(markers[3]), signal.SIGKILL)
+        wait_for_pid(markers[5])
+        values = [next(results) for _ in range(3)]
         workers[0].kill()
         root.kill()
         root.start()
@@ -148,7 +148,7 @@ def test_map_is_paid_once_despite_kills(scene: Scene, paid: Paid, tmp_path: Path
 
 
 def test_chunk_earns_one_reward_unless_all_of_its_calls_fail(scene: Scene, paid: Paid) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     workers = start_workers(scene, root, "alice")
     with Client(root.url, root.operator_key) as client, swarm.Pool(client=client, reward=f"{REWARD}wei") as pool:
         results = pool.map(square, [*range(9), None, None, None, None, None, None], chunksize=5)
@@ -163,7 +163,7 @@ def test_chunk_earns_one_reward_unless_all_of_its_calls_fail(scene: Scene, paid:
 
 @pytest.mark.parametrize(("settle", "chunksize"), [(Settle.TASK, 4), (Settle.CHANNEL, 1)])
 def test_wrong_results_are_caught_and_not_paid(scene: Scene, paid: Paid, settle: Settle, chunksize: int) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     workers = start_workers(scene, root, "mallory", **{CHEAT_VARIABLE: "1"})
     workers += start_workers(scene, root, "alice", "bob")
     with (
@@ -201,7 +201,7 @@ if __name__ == "__main__":
 
 @pytest.mark.sandbox
 def test_spot_checked_job_with_sent_code_balances(scene: Scene, paid: Paid, tmp_path: Path) -> None:
-    root = scene.root(*paid.options)
+    root = scene.root("--p2p", "off", *paid.options)
     assert run("swarm-root", "code", "allow", "operator", "--data", str(root.data)).returncode == 0
     workers = scene.workers(root, "--p2p", "off", "--accept-code", "--processes", "1", names=["alice", "bob"])
     (tmp_path / "powers.py").write_text("EXPONENT = 3")

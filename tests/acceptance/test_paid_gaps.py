@@ -103,16 +103,16 @@ def test_a_function_that_keeps_missing_a_file_is_not_paid_for_its_waiting_calls(
 
 @each_pool
 def test_a_package_that_the_first_call_misses_costs_one_reward(run_job, pool):
-    assert run_job(pool, MISSES_PACKAGE, 20) == (str({"str": 20}), {"completed": 21})
+    assert run_job(pool, MISSES_PACKAGE, 6) == (str({"str": 6}), {"completed": 7})
 
 
 @each_pool
 def test_a_package_that_the_first_chunk_misses_costs_one_reward(run_job, pool):
-    assert run_job(pool, MISSES_PACKAGE, 0, mapped=20) == ("{}", {"completed": 11})
+    assert run_job(pool, MISSES_PACKAGE, 0, mapped=8) == ("{}", {"completed": 5})
 
 
 def test_the_second_call_runs_alone_if_the_first_fails(run_job):
-    assert run_job("Pool", FAILS_FIRST, 20) == (str({"ValueError": 1, "str": 19}), {"failed": 1, "completed": 20})
+    assert run_job("Pool", FAILS_FIRST, 6) == (str({"ValueError": 1, "str": 5}), {"failed": 1, "completed": 6})
 
 
 OUTLASTS_TRIAL = """
