@@ -9,6 +9,7 @@ import swarm
 from harness.code_swarm import is_stored
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
+from harness.scene import Scene
 from swarm.client import Client
 from swarm.errors import ConfigurationError, GapError
 from tests.acceptance.calls import result
@@ -49,17 +50,21 @@ def data(tmp_path):
     return tmp_path / "data"
 
 
+@pytest.fixture(scope="module")
+def tasks_client(functions, tmp_path_factory):
+    with Scene(tmp_path_factory.mktemp("tasks")) as scene:
+        root = scene.root("--p2p", "off")
+        scene.worker(root, "--p2p", "off", "--processes", "1", "--tasks", functions.__file__, name="alice")
+        with Client(root.url, root.operator_key) as client:
+            yield client
+
+
 @pytest.fixture(params=[pytest.param("sent", marks=pytest.mark.sandbox), pytest.param("tasks", marks=pytest.mark.slow)])
-def client(request, functions):
+def client(request):
     """The client of a swarm whose worker accepts code, or else has the function."""
     if request.param == "sent":
-        yield request.getfixturevalue("lab").connect()
-        return
-    scene = request.getfixturevalue("scene")
-    root = scene.root("--p2p", "off")
-    scene.worker(root, "--p2p", "off", "--processes", "1", "--tasks", functions.__file__, name="alice")
-    with Client(root.url, root.operator_key) as client:
-        yield client
+        return request.getfixturevalue("lab").connect()
+    return request.getfixturevalue("tasks_client")
 
 
 def test_a_link_that_leads_out_is_refused(lab, data):

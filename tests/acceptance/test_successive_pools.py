@@ -57,10 +57,13 @@ def test_open_pools_keep_their_own_processes(caller, lab):
     assert run(caller, source) == [1, 1, 2, 2]
 
 
-def test_runs_of_a_program_share_no_sandbox(caller, lab):
+def test_runs_of_a_program_share_no_sandbox_and_leave_none(caller, lab):
     source = "print(json.dumps([run_alone(name_sandbox) for _ in range(2)]))"
     first, second = (run(caller, source, PYTHONHASHSEED="1") for _ in range(2))
     assert first[0] == first[1] != second[0] == second[1]
+    worker = psutil.Process(lab.worker.process.pid)
+    assert worker.children()
+    until(lambda: not worker.children(), "the sandboxes to end")
 
 
 def test_requesters_share_no_sandbox_even_with_the_same_key(caller, lab):
@@ -176,13 +179,6 @@ calls = []
     """
     cold, warm = [False, False], [True, False]
     assert run(caller, source) == [[cold, 1, "fast"], [warm, 1, "fast"], [warm, 1, "fast"], [cold, 1, "exact"]]
-
-
-def test_no_sandbox_outlives_a_program_with_several_pools(caller, lab):
-    run(caller, "print(json.dumps([run_alone(name_sandbox) for _ in range(3)]))")
-    worker = psutil.Process(lab.worker.process.pid)
-    assert worker.children()
-    until(lambda: not worker.children(), "the sandboxes to end")
 
 
 def test_a_renewed_bundle_gives_an_open_pool_new_processes(caller, lab):
