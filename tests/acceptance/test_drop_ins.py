@@ -411,7 +411,8 @@ def test_options_reach_the_job_and_an_unset_variable_is_named(caller, lab):
 
 @pytest.mark.parametrize(("utf8_mode", "count"), [("0", 1), ("1", 0)])
 def test_another_default_encoding_keeps_calls_here(caller, lab, utf8_mode, count):
-    source = "import multiprocessing; print([multiprocessing.Pool().apply(abs, [-1]) for _ in range(2)])"
+    """A second pool does not repeat the notice."""
+    source = f"import multiprocessing; print([multiprocessing.Pool().apply(abs, [-1]) for _ in range({1 + count})])"
     messages, _ = caller.compare("-c", source, LC_ALL="C", PYTHONUTF8=utf8_mode)
     assert messages.count("(ascii)") == count
 

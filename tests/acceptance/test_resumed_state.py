@@ -86,6 +86,7 @@ IDLE_EDITS = ("import noisy; noisy.COLOR = 1", "physics.plot(); physics.figures.
 def _libraries(caller):
     write_files(caller.directory, LIBRARIES)
     caller.activate(sys.prefix)
+    caller.forks = True
     caller.variables["PATH"] += f":{caller.directory}/conda/bin"
 
 

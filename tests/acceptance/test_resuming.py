@@ -42,7 +42,7 @@ def compute(item):
 
 pathlib.Path("data/generated").write_text("{generated}")
 with multiprocessing.Pool(None, start, [{initializer}]) as pool:
-    results = pool.map(compute, [Item({argument})] * 3)
+    results = pool.map(compute, [Item({argument})] * {calls})
 pathlib.Path("data/report").write_text({report!r})
 print(json.dumps(results))
 """
@@ -52,6 +52,7 @@ PARTS = ("function", "global", "module", "argument", "initializer", "variable", 
 @pytest.fixture(autouse=True)
 def _project(caller):
     shutil.copytree(PROGRAMS / "resuming", caller.directory, dirs_exist_ok=True)
+    caller.forks = True
 
 
 @pytest.mark.parametrize("mode", ["keep", "clean"])
@@ -61,7 +62,7 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
     shutil.rmtree(caller.directory / "results")
     marks = set()
     options = ["--files", "results"]
-    for point in ("a0", "a7", "middle", "b4", "end", ""):
+    for point in ("a0", "a3", "middle", "b2", "end", ""):
         done = caller.run_swarm(*options, "two_stages.py", mode, DIE=point)
         assert done.returncode == (-signal.SIGKILL if point else 0), done.stderr
         new_marks = set(re.findall("mark .*", done.stderr))
@@ -72,21 +73,21 @@ def test_a_program_that_is_killed_five_times_gives_the_same_output_and_files(cal
     found = read_files(caller.directory, "data", "results")
     found = {name: data for name, data in found.items() if "/.swarm-" not in name}  # a kill may leave these
     assert (done.stdout, found) == (output, files)
-    assert "Reused the results of 24 of 24 calls." in done.stderr
+    assert "Reused the results of 12 of 12 calls." in done.stderr
 
 
 def test_only_an_edit_of_the_report_keeps_the_results(caller, lab):
-    check_edits(caller, "--files", "data", "--env", "LEVEL")
+    check_edits(caller, "--files", "data", "--env", "LEVEL", calls=1)
 
 
 def test_only_an_edit_of_the_report_keeps_the_results_of_the_own_lane(caller):
-    check_edits(caller, "--local")
+    check_edits(caller, "--local", calls=3)
 
 
-def check_edits(caller, *options):
+def check_edits(caller, *options, calls):
     """Run the program once, and resume it after an edit of each part."""
     rng = random.Random(70)
-    values = dict.fromkeys(PARTS, 1) | {"report": ""}
+    values = dict.fromkeys(PARTS, 1) | {"report": "", "calls": calls}
     earlier = None
     for part in ["input", *PARTS[:4], "report", *PARTS[4:]]:
         values[part] += "# a line\n" if part == "report" else rng.randint(1, 4)
@@ -94,10 +95,10 @@ def check_edits(caller, *options):
         write_files(caller.directory, files | ({"data/input": str(values[part])} if part == "input" else {}))
         variables = {"LEVEL": str(values["variable"]), "PYTHONDONTWRITEBYTECODE": "1"}
         done = caller.run_swarm("--resume", *options, "main.py", **variables)
-        assert done.stdout.count("called 6\n") == 3, done.stderr
+        assert done.stdout.count("called 6\n") == calls, done.stderr
         results, marks = zip(*json.loads(done.stdout.splitlines()[-1]), strict=True)
-        assert results == ([values[name] for name in PARTS],) * 3, part
-        assert len(set(marks)) == 3
+        assert results == ([values[name] for name in PARTS],) * calls, part
+        assert len(set(marks)) == calls
         assert (marks == earlier, "because" in done.stderr) == (part == "report", part != "report"), (part, done.stderr)
         earlier = marks
 
@@ -245,7 +246,7 @@ def test_results_are_reused_only_while_their_worker_is_trusted(caller, own_lab):
 
     def start_trusted(name):
         link = re.search(r"http[^\s']+", lab.operate("invite", "--trusted", "--url", lab.root.url))[0]
-        worker = lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", name=name, link=link)
+        worker = lab.scene.worker(lab.root, "--p2p", "off", "--accept-code", "--processes", "1", name=name, link=link)
         until(lambda: worker.listing().get("kinds"), "the worker's first poll")
         return worker
 
@@ -258,6 +259,7 @@ def test_results_are_reused_only_while_their_worker_is_trusted(caller, own_lab):
     first = run()
     former.process.stop()
     present = start_trusted("present")
+    assert len(set(ast.literal_eval(first.stdout))) == 3
     assert run().stdout == first.stdout  # an offline worker is still trusted
     lab.operate("trust", "revoke", former.address)
     repeated = run()

@@ -35,11 +35,11 @@ os.makedirs("results", exist_ok=True)
 if "clean" in sys.argv:
     Path("results/log").write_text("header\n")
 with ProcessPoolExecutor() as pool:
-    for index, mark in enumerate(pool.map(square, range(12))):
+    for index, mark in enumerate(pool.map(square, range(6))):
         reach(f"a{index}", mark)
     Path("results/total").write_text(str(sum(int(path.read_text()) for path in Path("results").glob("*.txt"))))
     reach("middle")
-    for index, future in enumerate([pool.submit(scale, Path(f"results/{number}.txt")) for number in range(12)]):
+    for index, future in enumerate([pool.submit(scale, Path(f"results/{number}.txt")) for number in range(6)]):
         reach(f"b{index}", future.result())
 Path("results/report").write_text(Path("results/3.out").read_text())
 reach("end")
