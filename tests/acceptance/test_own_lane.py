@@ -18,6 +18,11 @@ pytestmark = pytest.mark.slow
 METHODS = ["fork", "spawn", "forkserver"]
 
 
+@pytest.fixture(autouse=True)
+def _forked_launcher(caller):
+    caller.forks = True
+
+
 @pytest.mark.parametrize("method", METHODS)
 def test_processes_are_those_of_the_standard_pools(caller, method):
     caller.compare_source(f"""
@@ -265,6 +270,7 @@ if __name__ == "__main__":
     ids=["fork", "spawn", "loky"],
 )
 def test_a_run_without_the_option_can_be_resumed(caller, mapping):
+    caller.forks = False  # test the launcher's imports too
     write_files(caller.directory, {"input5": "broken"})
     first = caller.run_source(RESUMED.format(mapping))
     assert "ValueError" in first.stderr
