@@ -86,15 +86,15 @@ def caller(tmp_path_factory, host_lab):
     mount = ["mount", "-t", "tmpfs", "-o", "size=400m", "small", "/var/tmp"]
     subprocess.run(["nsenter", f"--target={host.pid}", "--mount", "--root", *mount], check=True)
     caller = create_caller(tmp_path_factory.mktemp("guarded"), host_lab.variables, files=0)
+    caller.forks = True
     add_host(caller, "small")
     return caller
 
 
 def run_cases(caller, *arguments):
-    notices = caller.directory.with_name("notices")
-    done = caller.run("sh", "-c", 'exec swarm python --on small "$@" 2> "$0"', notices, *arguments)
-    assert done.returncode == 0, notices.read_text()
-    return dict(map(json.loads, done.stdout.splitlines())), " ".join(notices.read_text().split())
+    done = caller.run_swarm("--on", "small", *arguments)
+    assert done.returncode == 0, done.stderr
+    return dict(map(json.loads, done.stdout.splitlines())), " ".join(done.stderr.split())
 
 
 @pytest.fixture(scope="module")
@@ -107,7 +107,10 @@ def fixed(caller):
 
 @pytest.fixture(scope="module")
 def movable(caller):
-    return run_cases(caller, "guarded_lanes.py", *MOVABLE)[0]
+    notices = caller.directory.with_name("notices")  # the program reads these while it runs
+    done = caller.run("sh", "-c", 'exec swarm python --on small guarded_lanes.py "$@" 2> "$0"', notices, *MOVABLE)
+    assert done.returncode == 0, notices.read_text()
+    return dict(map(json.loads, done.stdout.splitlines()))
 
 
 @pytest.mark.parametrize("case", FIXED)
