@@ -9,13 +9,14 @@ from __future__ import annotations
 import itertools
 import shutil
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 import attrs
 import pytest
 from anyio.from_thread import BlockingPortal, start_blocking_portal
-from playwright.sync_api import Browser, Page, expect, sync_playwright
+from playwright.sync_api import Browser, Page, ViewportSize, expect, sync_playwright
 
 from harness.api import ApiHarness, Caller, running_api
 from harness.patience import TEST_TIMEOUT_S
@@ -27,6 +28,9 @@ T = TypeVar("T")
 ELEMENT_TIMEOUT_MS = 1000 * TEST_TIMEOUT_S / 3
 expect.set_options(timeout=ELEMENT_TIMEOUT_MS)
 
+VIEWPORT: ViewportSize = {"width": 1280, "height": 720}
+#: The pages are too short-lived to repay optimising compilers and helper threads.
+SCRIPT_FLAGS = "--js-flags=--no-turbofan --no-maglev --single-threaded-gc"
 
 SIZES = ((390, 844), (1280, 800))
 #: Each colour scheme's axe-core options. A scheme changes only colours, so the other rules are not run twice.
@@ -94,30 +98,58 @@ def browser(needs_browser: None, needs_hardhat: None) -> Iterator[Browser]:
     chromium = shutil.which("chromium-headless-shell")
     assert chromium is not None, "the tests need a browser: apt-get install chromium-headless-shell"
     with sync_playwright() as playwright:
-        browser = playwright.chromium.launch(executable_path=chromium, args=FLAGS, timeout=TEST_TIMEOUT_S * 1000)
+        flags = [*FLAGS, SCRIPT_FLAGS]
+        browser = playwright.chromium.launch(executable_path=chromium, args=flags, timeout=TEST_TIMEOUT_S * 1000)
         yield browser
         browser.close()
 
 
-@pytest.fixture
-def visitor(browser: Browser, root: Root) -> Iterator[Page]:
-    """Open a page without logging in. Any script error or CSP violation fails the test."""
-    context = browser.new_context(base_url=root.url)
-    context.set_default_timeout(ELEMENT_TIMEOUT_MS)
-    page = context.new_page()
+@contextmanager
+def open_tab(browser: Browser, root: Root) -> Iterator[Page]:
+    with browser.new_context(base_url=root.url, viewport=VIEWPORT) as context:
+        context.set_default_timeout(ELEMENT_TIMEOUT_MS)
+        yield context.new_page()
+
+
+@contextmanager
+def forbid_script_errors(page: Page) -> Iterator[None]:
+    """Fail on any script error or CSP violation."""
     errors: list[str] = []
     page.on("pageerror", lambda error: errors.append(str(error)))
     page.on("console", lambda entry: errors.append(entry.text) if "Content Security Policy" in entry.text else None)
-    yield page
-    context.close()
+    yield
     assert not errors
 
 
 @pytest.fixture
-def dashboard(visitor: Page, root: Root) -> Page:
-    """Log in as the operator and open the overview."""
-    visitor.goto("/")
-    visitor.get_by_label("Operator key").fill(root.stage.operator.key or "")
-    visitor.get_by_role("button", name="Log in").click()
-    visitor.get_by_role("navigation").wait_for()
-    return visitor
+def visitor(browser: Browser, root: Root) -> Iterator[Page]:
+    """Open a new tab without logging in."""
+    with open_tab(browser, root) as page, forbid_script_errors(page):
+        yield page
+
+
+@pytest.fixture(scope="module")
+def operator_tab(browser: Browser, root: Root) -> Iterator[Page]:
+    """Open one tab for the module, because starting a renderer takes longer than most tests."""
+    with open_tab(browser, root) as page:
+        yield page
+
+
+@pytest.fixture
+def dashboard(operator_tab: Page, root: Root) -> Iterator[Page]:
+    """Log in as the operator and open the overview. The tab is shared, so use ``visitor`` to intercept requests."""
+    page, context = operator_tab, operator_tab.context
+    context.set_offline(False)
+    context.clear_cookies()
+    context.clear_permissions()
+    page.set_viewport_size(VIEWPORT)
+    page.emulate_media(color_scheme="light")
+    with forbid_script_errors(page):
+        page.goto("/")
+        page.evaluate("localStorage.clear()")
+        page.get_by_label("Operator key").fill(root.stage.operator.key or "")
+        page.get_by_role("button", name="Log in").click()
+        page.get_by_role("navigation").wait_for()
+        yield page
+    for other in context.pages[1:]:
+        other.close()
