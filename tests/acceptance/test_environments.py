@@ -1,7 +1,9 @@
 """A sandboxed worker has the program's environment, or its calls raise an error that says what differs."""
 
 import importlib
+import json
 import mimetypes
+import os
 import sqlite3
 import subprocess
 import textwrap
@@ -11,7 +13,9 @@ from pathlib import Path
 import pytest
 
 import swarm
+from harness import preloaded
 from harness.package_index import Index, list_files, write_files
+from harness.patience import TEST_TIMEOUT_S
 from harness.scene import PROJECT, until
 from scripts.dev.installer import OTHER_PYTHON
 from swarm.apps.crawler.outputs.car.writer import write_archive
@@ -26,7 +30,8 @@ if __name__ == "__main__":
     def show(futures):
         print([type(future.exception()).__name__ if future.exception() else future.result() for future in futures])
         print(futures[0].exception() or "", end="", file=sys.stderr)
-    with swarm.Pool(accept_gaps="accept" in sys.argv, include=[one for one in sys.argv if "json" in one]) as pool:
+    size = None if "together" in sys.argv else 1
+    with swarm.Pool(size, accept_gaps="accept" in sys.argv, include=[one for one in sys.argv if "json" in one]) as pool:
         show([pool.submit(f) for _ in range(3)])
     if "attach" in sys.argv:
         show(swarm.Pool(accept_gaps="accept" in sys.argv).attach(pool.job))
@@ -34,12 +39,6 @@ if __name__ == "__main__":
         import os, subprocess
         command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job]
         print(subprocess.run(command, stdout=subprocess.DEVNULL).returncode)
-    if "rows" in sys.argv:
-        import json, os, subprocess
-        command = [os.path.join(os.path.dirname(sys.executable), "swarm"), "results", pool.job]
-        for options in ([], ["-o", "/dev/stdout"]):
-            lines = subprocess.run(command + options, capture_output=True, check=True).stdout.splitlines()
-            print(sorted((row["call"], row["result"]) for row in map(json.loads, lines)))
 """
 GAPS = str(["GapError"] * 3)
 LOOKUPS = """
@@ -110,6 +109,22 @@ def run(lab, directory, source, *arguments, **variables):
     return done.stdout.strip(), done.stderr.partition("  version ")[2].partition("\n")[2]
 
 
+def check_exports(lab, results):
+    """Check the rows of the latest job, both as they are printed and as ``-o`` writes them to a pipe."""
+    arguments = ["results", next(iter(lab.connect().jobs())).id]
+    variables = os.environ | {"SWARM_URL": lab.root.url, "SWARM_KEY": lab.keys["alice"]}
+    printed = preloaded.run("swarm", *arguments, env=variables)
+    reader, writer = os.pipe()
+    process = preloaded.Process("swarm", [*arguments, "-o", "/dev/stdout"], out=writer, err=2, env=variables)
+    os.close(writer)
+    with open(reader) as pipe:
+        written = pipe.read()
+    assert (printed.returncode, process.wait(TEST_TIMEOUT_S)) == (0, 0), printed.stderr
+    for text in (printed.stdout, written):
+        rows = map(json.loads, text.splitlines())
+        assert sorted((row["call"], row["result"]) for row in rows) == list(enumerate(results))
+
+
 def install(index, directory, name, source="", **options):
     index.add(name, "1.0", source, **options)
     write_files(directory / "site", list_files(name, "1.0", source, **options))
@@ -134,7 +149,7 @@ def test_a_missed_file_fails_every_call_until_it_is_sent_or_the_gap_is_accepted(
         @functools.cache
         def f(): return int(open("rates.json").read()) if os.path.exists("rates.json") else 10
     """
-    output, error = run(lab, tmp_path, source, "attach", "export")
+    output, error = run(lab, tmp_path, source, "together", "attach", "export")
     assert output == f"{GAPS}\n{GAPS}\n4"
     assert "3 calls lacked something that this machine has" in error
     assert error.startswith("Name the files in include=[...]")
@@ -170,11 +185,9 @@ def test_calls_that_fail_for_a_package_are_repeated_with_it(lab, tmp_path):
     install(lab.index, tmp_path, "sheetwriter")
     source = "import sheets\ndef f(): return sheets.save()"
     results = str(["1.0"] * 3)
-    rows = list(enumerate(["1.0"] * 3))
-    assert run(lab, tmp_path, source, "attach", "rows") == (
-        f"{results}\n{results}\n{rows}\n{rows}",
-        "Repeating calls of job.f() with sheetwriter.\n",
-    )
+    output, warnings = run(lab, tmp_path, source, "together", "attach")
+    assert (output, warnings) == (f"{results}\n{results}", "Repeating calls of job.f() with sheetwriter.\n")
+    check_exports(lab, ["1.0"] * 3)
     assert run(lab, tmp_path, source) == (results, "")
 
 
@@ -188,9 +201,8 @@ def test_a_call_that_did_without_a_package_is_repeated_with_it(lab, tmp_path):
     plugin = {"theme-1.0.dist-info/entry_points.txt": "[lab.themes]\ndark = theme"}
     install(lab.index, tmp_path, "theme", extra_files=plugin)
     source = "from importlib.metadata import entry_points\ndef f(): return len(entry_points(group='lab.themes'))"
-    rows = list(enumerate([1, 1, 1]))
-    output, warnings = run(lab, tmp_path, source, "rows")
-    assert (output, warnings) == (f"[1, 1, 1]\n{rows}\n{rows}", "Repeating calls of job.f() with theme.\n")
+    assert run(lab, tmp_path, source, "together") == ("[1, 1, 1]", "Repeating calls of job.f() with theme.\n")
+    check_exports(lab, [1, 1, 1])
     assert run(lab, tmp_path, source) == ("[1, 1, 1]", "")
 
 
