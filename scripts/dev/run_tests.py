@@ -21,6 +21,7 @@ import attrs
 
 from harness.checkout import list_project_files
 from harness.services.catalogue import SERVICES, add_server_directories
+from scripts.dev.installer import CACHE
 from swarm.system.platform.resources import count_cores
 
 CORES: Final = count_cores()
@@ -28,10 +29,12 @@ CORES: Final = count_cores()
 QUICK_TEST_LIMIT_S: Final = 5
 PROGRESS: Final = Path(".pytest_cache/passed")
 PYTEST_NO_TESTS: Final = 5
+#: Clones share this cache, because mypy needs minutes without one. It compares the files by their contents.
+MYPY_CACHE: Final = shlex.quote(str(CACHE / "mypy"))
 
 RUFF: Final = {"lint": "ruff check", "format": "ruff format --check"}
 STATIC_CHECKS: Final = {
-    "types": "mypy",
+    "types": f"mypy --cache-dir {MYPY_CACHE}/linux",
     "imports": "lint-imports",
     "complexity": "python scripts/dev/complexity.py",
     "locks": "python scripts/lock.py --check",
@@ -49,7 +52,7 @@ CI_CHECKS: Final = {
     ),
     "the demo, for an ordinary user of Python 3.15": "scripts/checks/ordinary_user --python 3.15 ./scripts/demo",
     **STATIC_CHECKS,
-    "types on Windows": "mypy --config-file scripts/dev/mypy_windows.toml",
+    "types on Windows": f"mypy --cache-dir {MYPY_CACHE}/windows --config-file scripts/dev/mypy_windows.toml",
     "wheels": "scripts/checks/wheels",
     "contract": "scripts/contract/test",
     "drop-ins on Python 3.15": (
