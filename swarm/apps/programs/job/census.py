@@ -154,7 +154,10 @@ class WorkerCensus(Census):
     def recount(self, run: Run) -> None:
         labels = (*self._job.labels, *self.labels)
         count = functools.partial(run.client.kind_support, CODE_KIND, trusted=self._job.trusted_only)
+        started_at = time.monotonic()
         support = count(labels=labels)
+        # Otherwise, one slow answer at the start would keep all short maps from the workers.
+        self.round_trip_s = min(self.round_trip_s, time.monotonic() - started_at)
         if support.workers:
             self.lacks_python = False
             self._record_workers(support, count)
@@ -193,7 +196,7 @@ class WorkerCensus(Census):
 
     def count(self, run: Run, labels: Sequence[str], *, trusted: bool = False) -> KindSupport:
         support = self.succession.count_workers(run.client, labels, trusted=trusted)
-        self.round_trip_s = self.succession.round_trip_s
+        self.round_trip_s = min(self.round_trip_s, self.succession.round_trip_s)
         if not support.may_send_code:
             owner = shell.quote(run.client.account().owner)
             hint = f"ask the operator to run: swarm-root code allow {owner}\n{LOCAL_HINT}"
