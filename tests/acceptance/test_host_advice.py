@@ -43,7 +43,7 @@ def read_prose(done):
 
 @pytest.fixture(scope="module")
 def caller(host_lab, tmp_path_factory, needs_locales):
-    """Return a user who has added the host ``box``, as a first run has advised."""
+    """Return a user who has added the host ``box``, as their first run has advised. The host may have a worker."""
     directory = tmp_path_factory.mktemp("advice")
     host = host_lab.hosts["box"]
     subprocess.run(["localedef", "-i", "en_US", "-f", "UTF-8", directory / COMMON_LOCALE], check=True)

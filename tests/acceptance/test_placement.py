@@ -16,13 +16,10 @@ from harness.caller import PROGRAMS, SWARM
 from harness.package_index import write_files
 from harness.patience import TEST_TIMEOUT_S
 from harness.scene import until
+from tests.seeds import list_seeds
 
 HERE = socket.gethostname()
-#: With seed 1, the program dies in the middle of a map, and is resumed without --with-local.
-SEEDS = [
-    pytest.param(seed, marks=() if seed == 1 else pytest.mark.exhaustive)
-    for seed in range(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
-]
+SEEDS = list_seeds(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")), in_ci=2)
 #: A kill can fall between a call's append and its record. The resumed run then repeats the append, and says so.
 REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get duplicates")
 MAX_INTERRUPTED_CALLS = 8

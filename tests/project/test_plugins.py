@@ -63,8 +63,10 @@ def test_the_default_run_counts_what_it_leaves_out(run_tests):
     ]
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize(("options", "expected"), [((), {}), (("--require-services",), {"service": "ERROR"})])
+@pytest.mark.parametrize(
+    ("options", "expected"),
+    [pytest.param((), {}, marks=pytest.mark.exhaustive), (("--require-services",), {"service": "ERROR"})],
+)
 def test_a_missing_service_is_named(run_tests, options, expected):
     outcomes, output = run_tests(KINDS, "-m", "redis", *options)
     assert outcomes == expected

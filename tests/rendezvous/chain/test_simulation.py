@@ -56,8 +56,9 @@ def is_detected(bug: Bug, seed: int, directory: Path) -> bool:
     return False
 
 
-@pytest.mark.exhaustive
-@pytest.mark.parametrize("bug", Bug)
+@pytest.mark.parametrize(
+    "bug", [pytest.param(bug, marks=pytest.mark.exhaustive if number else ()) for number, bug in enumerate(Bug)]
+)
 def test_injected_bug_is_detected(bug: Bug, tmp_path: Path) -> None:
     failing_seed = next((seed for seed in range(MAX_SEEDS) if is_detected(bug, seed, tmp_path / str(seed))), None)
     assert failing_seed is not None

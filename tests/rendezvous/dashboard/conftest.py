@@ -153,3 +153,4 @@ def dashboard(operator_tab: Page, root: Root) -> Iterator[Page]:
         yield page
     for other in context.pages[1:]:
         other.close()
+    page.goto("about:blank")  # the last page would keep polling the root

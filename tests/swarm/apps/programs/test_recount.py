@@ -54,3 +54,6 @@ def test_a_slow_first_answer_does_not_remain_the_estimate_of_a_round_trip(monkey
     assert census.round_trip_s == 0.5
     census.recount(run)
     assert census.round_trip_s == 0.125
+    delays_s.append(0.5)
+    census.count_suitable(run)
+    assert census.round_trip_s == 0.125
