@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gc
+import subprocess
+import sys
 import tracemalloc
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -98,18 +100,24 @@ def join_rows(size: int, unique: list[str]) -> None:
         assert (row["sku"], row["price"], row["_error"]) == (number, number * 2, None)
 
 
+RUNS: dict[str, Callable[[int], None]] = {
+    "submit": submit,
+    "follow": follow,
+    "join": lambda size: join_rows(size, []),
+    "join unique": lambda size: join_rows(size, ["sku"]),
+}
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "run",
-    [
-        submit,
-        follow,
-        pytest.param(lambda size: join_rows(size, []), marks=pytest.mark.exhaustive),
-        lambda size: join_rows(size, ["sku"]),
-    ],
-    ids=["submit", "follow", "join", "join unique"],
+    "name", ["submit", "follow", pytest.param("join", marks=pytest.mark.exhaustive), "join unique"]
 )
-def test_memory_does_not_grow_with_the_job(run: Callable[[int], None]) -> None:
-    limit_bytes = measure_peak(run, SMALL) + (LARGE - SMALL) * MAX_BYTES_PER_ITEM
-    # The peak includes other threads of this process. Growth with the job would show in every run.
-    assert any(measure_peak(run, LARGE) < limit_bytes for _ in range(3))
+def test_memory_does_not_grow_with_the_job(name: str) -> None:
+    """A new process measures the peaks, because they would include the other threads of this one."""
+    output = subprocess.check_output([sys.executable, "-P", __file__, name])
+    small_bytes, large_bytes = map(int, output.split())
+    assert large_bytes - small_bytes < (LARGE - SMALL) * MAX_BYTES_PER_ITEM
+
+
+if __name__ == "__main__":
+    print(*(measure_peak(RUNS[sys.argv[1]], size) for size in (SMALL, LARGE)))
