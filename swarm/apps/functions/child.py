@@ -65,6 +65,8 @@ NICENESS: Final = 10
 _flushers: Final[list[Callable[[], object]]] = []
 #: A function may close or replace the standard streams.
 _OUTPUT_ERRORS: Final = contextlib.suppress(OSError, ValueError, AttributeError)
+#: The function of ``swarm each`` starts a supervisor of its own, and a process can have only one.
+_COMMAND_MODULE: Final = "swarm.apps.each.running"
 _MESSAGES: Final = msgspec.json.Decoder(Setup | Request)
 
 
@@ -153,6 +155,7 @@ class _Runner:
         self._classes: dict[str, Mapping[str, type]] = {}
         self._observer: ImportObserver | None = None
         self._stamps: dict[str, str] = {}
+        self._has_bundle = False
         #: Only sent code has one.
         self._guest: Reporter | None = None
         self._hidden: Final = HiddenFiles()
@@ -186,10 +189,12 @@ class _Runner:
         self._use_temporary_directory(None)
         if setup.targets:
             self._observer = ImportObserver()
-        if setup.bundle_path is not None and self._guest is None:
+        if setup.bundle_path is not None and not self._has_bundle:
+            self._has_bundle = True
             bundle = Path(os.fsdecode(setup.bundle_path))
             enter_bundle(bundle)
-            self._guest = install_observer(bundle, is_drop_in=RUNNER in setup.locations)
+            if all(where.module != _COMMAND_MODULE for where in setup.locations):
+                self._guest = install_observer(bundle, is_drop_in=RUNNER in setup.locations)
         try:
             found = {name: task.function for name, task in import_definitions(setup.targets).items()}
             found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
@@ -264,6 +269,7 @@ class _Runner:
         if self._guest is not None:
             if get_view() is None and get_in_place() is None and names_temporary_file(encoded.data):
                 undone |= {Undone.FILE}
+        if self._has_bundle:
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""

@@ -98,18 +98,19 @@ def install_observer(directory: Path, *, is_drop_in: bool) -> Reporter:
 
 
 @functools.cache
-def _can_supervise() -> bool:
+def can_supervise() -> bool:
+    """Return whether this process can start a supervisor."""
     if sys.platform != "linux":
         return False
     try:
-        from swarm.apps.functions.supervisor.client import can_supervise
+        from swarm.apps.functions.supervisor import client
     except ImportError:  # Python may have been built without ctypes
         return False
-    return can_supervise()
+    return client.can_supervise()
 
 
 def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
-    if is_drop_in and _can_supervise():
+    if is_drop_in and can_supervise():
         from swarm.apps.functions.supervised import SupervisedObserver
 
         return SupervisedObserver
@@ -119,7 +120,7 @@ def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
 
 
 def _create_view(directory: Path, layout: Layout, prefix: str) -> View:
-    if (directory / SOCKET_FILE).exists() and _can_supervise():
+    if (directory / SOCKET_FILE).exists() and can_supervise():
         from swarm.apps.functions.fetching.view import FetchingView
 
         return FetchingView(layout, prefix, get_result_key())
