@@ -38,6 +38,8 @@ SENDER_LABEL_PREFIX: Final = "code-from:"
 ISOLATED_LABEL: Final = "code-isolated"
 #: A worker has this label if its calls use the caller's own directory and environment.
 IN_PLACE_LABEL: Final = "sandbox:in-place"
+#: A worker has this label if its calls can run under the supervisor (``swarm.apps.functions.supervisor``).
+SUPERVISED_LABEL: Final = "code-supervised"
 #: How screens describe the senders that a worker without such labels accepts.
 ANY_SENDER: Final = "any allowed requester"
 #: The key of the return value in a result's record.
@@ -86,6 +88,8 @@ class SentCode(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reuse_key: Annotated[str, msgspec.Meta(max_length=64)] | None = None
     #: The archive of the bundle's installation (``swarm.content.installed``).
     installed: ContentRef | None = None
+    #: The sandbox's root directory is writable, and is on the worker's disk. The bundle must have no layout.
+    is_on_disk: bool = False
 
 
 class ArgumentPart(msgspec.Struct, frozen=True, omit_defaults=True):

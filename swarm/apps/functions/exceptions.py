@@ -29,6 +29,10 @@ MAX_VALUE_BYTES: Final = 4096
 _BUILT_IN_SLOTS: Final[Mapping[type, tuple[str, ...]]] = {ImportError: ("name", "path"), AttributeError: ("name",)}
 
 
+class WorkerFault(Exception):
+    """A call has failed because of its worker, such as one whose disk is full. The message is the cause."""
+
+
 def list_slots(kind: type) -> dict[str, MemberDescriptorType]:
     """Return the descriptors of the attributes that a class of exceptions keeps outside ``__dict__``."""
     slots: dict[str, MemberDescriptorType] = {}
