@@ -126,6 +126,14 @@ class Supervisor:
                 return
             time.sleep(_JOB_INTERVAL_S)
 
+    def wait_for_jobs(self) -> None:
+        """Wait until a call's background jobs have ended. Its servers may still run."""
+        while self._ask("has_jobs")[0]:
+            time.sleep(_JOB_INTERVAL_S)
+
+    def end_descendants(self) -> None:
+        _send("end_descendants")
+
     def end_call(self) -> CallRecord:
         """Return what has happened since the last request."""
         record: CallRecord = self._ask("end_call")

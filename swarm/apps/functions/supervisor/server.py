@@ -128,6 +128,11 @@ class Server:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
 
+    def end_descendants(self) -> None:
+        for pid in self._list_descendants():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
     def end_call(self) -> CallRecord:
         self._disks.end_call()
         self._check_unfinished()
@@ -394,6 +399,8 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
     if name == "openat2":
         flags, mode = struct.unpack("QQ", stop.read(flags, 16))
     creates = bool(flags & os.O_CREAT)
+    if flags & os.O_PATH and flags & os.O_DIRECTORY:  # cp and mv ask in this way whether their target is a directory
+        return [Event(Operation.TEST, path, False, False, is_library)]
     if flags & (os.O_PATH | os.O_DIRECTORY) or not flags & (WRITING_FLAGS | os.O_CREAT):  # O_TMPFILE has the second
         return [Event(Operation.READ, path, False, False, is_library)]
     if creates and flags & WRITING_FLAGS == os.O_RDWR:  # as databases are opened

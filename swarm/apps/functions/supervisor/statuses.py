@@ -10,6 +10,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
+from pathlib import Path
 from typing import Final
 
 # The bits of the mask of statx.
@@ -40,6 +41,8 @@ class StatusUses:
     #: The directories whose times a command has saved in an archive.
     archived: set[str] = field(default_factory=set)
     with_mode: set[str] = field(default_factory=set)
+    #: Each directory that a command has listed, with the command's arguments as ``/proc`` has them.
+    listed: set[tuple[str, bytes]] = field(default_factory=set)
 
 
 class Statuses:
@@ -83,6 +86,7 @@ class Statuses:
             self._uses.misread.add(path)
 
     def note_listing(self, path: str, command: int) -> None:
+        self._uses.listed.add((path, Path(f"/proc/{command}/cmdline").read_bytes()))
         if _read_program(command) in _ARCHIVERS:
             self._uses.archived.add(path)
 

@@ -8,15 +8,14 @@ import os
 import re
 import sys
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import swarm
 from swarm.apps.functions.in_place import InPlace
 from swarm.apps.functions.network import is_isolated
 from swarm.apps.functions.unshared import read_mounts
-from swarm.apps.functions.view import View
 from swarm.content.environment import HOME, TEMPORARY, TEMPORARY_NAME
-from swarm.content.layout import CACHE_NAME, RESERVED_PATHS, find_root
+from swarm.content.layout import CACHE_NAME, RESERVED_PATHS, Layout, find_root
 
 #: The kernel's files, and the system's settings, libraries and state.
 _MACHINE: Final = re.compile(
@@ -48,6 +47,19 @@ class Zone(enum.Enum):
     HOST = enum.auto()
 
 
+class Copies(Protocol):
+    """The part of a ``View`` that says where a process has copies of the caller's files."""
+
+    @property
+    def layout(self) -> Layout: ...
+
+    @property
+    def prefix(self) -> str: ...
+
+    @property
+    def is_fetching(self) -> bool: ...
+
+
 class Surroundings:
     """The paths of a worker's process. See ``Reporter`` for the arguments.
 
@@ -56,7 +68,7 @@ class Surroundings:
         libraries: The prefixes of the paths of Python's modules.
     """
 
-    def __init__(self, code: Path, view: View | None, in_place: InPlace | None) -> None:
+    def __init__(self, code: Path, view: Copies | None, in_place: InPlace | None) -> None:
         self.view: Final = view
         self.in_place: Final = in_place
         self.is_sandbox: Final = str(code.parent) in RESERVED_PATHS
@@ -119,7 +131,7 @@ class Surroundings:
         if self.view is not None and find_root(path, self.view.layout.shared):
             return Zone.SHARED
         name = self.shorten(path)
-        if _LOGIN.match(name) or (_MACHINE.match(name) and not self._is_in_project(path)):
+        if is_login_path(name) or (_MACHINE.match(name) and not self._is_in_project(path)):
             return Zone.MACHINE
         if self.in_place is not None:
             return Zone.SHARED if self.in_place.is_shared(f"{path}/.keep") else Zone.HOST
@@ -181,6 +193,11 @@ class Surroundings:
         if sys.prefix != sys.base_prefix:  # otherwise, it is the caller's own, which may have files of no package
             paths += [*self.libraries, sys.prefix]
         return paths
+
+
+def is_login_path(name: str) -> bool:
+    """Return whether each machine has its own version of a path that starts with ``~``, such as ``~/.fonts``."""
+    return _LOGIN.match(name) is not None
 
 
 def is_machine_service(address: str) -> bool:
