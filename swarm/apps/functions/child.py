@@ -266,9 +266,9 @@ class _Runner:
         except UnsupportedValue as exc:
             return Response("executor_error", _summarize(UnsupportedValue(f"{exc}; {exc.hint}"))), b""
         files = tuple(map(os.fsencode, encoded.files))
-        if self._guest is not None:
-            if get_view() is None and get_in_place() is None and names_temporary_file(encoded.data):
-                undone |= {Undone.FILE}
+        has_own_files = self._guest is not None and get_view() is None and get_in_place() is None
+        if has_own_files and names_temporary_file(encoded.data):
+            undone |= {Undone.FILE}
         if self._has_bundle:
             files = tuple(map(os.path.realpath, files))  # the worker follows no links
         if len(files) > MAX_FILES:

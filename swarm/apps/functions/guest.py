@@ -19,10 +19,13 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, NoReturn
 
+import msgspec
+
 import swarm
 from swarm.apps.functions.in_place import IN_PLACE_VARIABLE, InPlace
 from swarm.apps.functions.reporter import CallWatcher, Reporter
 from swarm.apps.functions.view import View
+from swarm.apps.functions.zones import TimeZone, apply_zone
 from swarm.content.layout import PREFIX_VARIABLE, SOCKET_FILE, Layout, read_layout
 from swarm.content.signed_pickles import KEY_VARIABLE
 from swarm.errors import ConfigurationError
@@ -31,6 +34,8 @@ from swarm.errors import ConfigurationError
 CODE_DIRECTORY: Final = "code"
 #: The program's command line, which a bundle has only if its code reads that.
 ARGUMENTS_FILE: Final = "arguments.json"
+#: The time zone of a program that uses ``swarm.Pool``. A drop-in sends it with its other settings.
+ZONE_FILE: Final = "zone.json"
 NETWORK_REMEDY: Final = "Sent code has no network, unless the worker grants it. Download first, and pass the data."
 _MAX_CAUSES: Final = 10
 _STANDARD_MODULES: Final = {
@@ -146,6 +151,8 @@ def enter_bundle(directory: Path) -> None:
         os.environ.pop("OLDPWD", None)
     file = directory / ARGUMENTS_FILE
     sys.argv = json.loads(file.read_bytes()) if file.is_file() else [""]
+    if (directory / ZONE_FILE).is_file():
+        apply_zone(msgspec.json.decode((directory / ZONE_FILE).read_bytes(), type=TimeZone))
     # A script imports these for its main block. The sandbox does not have the packages that they need.
     vars(swarm).update(Pool=_Pool, crawl=_refuse, acrawl=_refuse)
     sys.meta_path.insert(0, _StandardPools())

@@ -28,10 +28,11 @@ from swarm.apps.functions.distributions import (
     find_provider,
     list_installed,
 )
-from swarm.apps.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
+from swarm.apps.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY, ZONE_FILE
 from swarm.apps.functions.imports import Module, list_modules, resolve_import
 from swarm.apps.functions.privacy.variables import list_words
 from swarm.apps.functions.source import ARGUMENT_READERS, iter_running_nodes
+from swarm.apps.functions.zones import TimeZone
 from swarm.content.installed import INSTALLATION_FILE, Installation
 from swarm.content.layout import LAYOUT_FILE, Layout, find_root, is_reproducible
 from swarm.content.locations import Location
@@ -65,6 +66,7 @@ class Project:
         installation: How workers use those and the compiled modules. It is set once they have been uploaded.
         archive: The input that has those packages.
         trusts_workers: A worker's report may add packages that are not public.
+        zone: The time zone, unless the calls bring their own.
     """
 
     files: Mapping[Path, Path]
@@ -82,6 +84,7 @@ class Project:
     installation: Installation | None = None
     archive: ContentRef | None = None
     trusts_workers: bool = False
+    zone: TimeZone | None = None
 
     @property
     def package_names(self) -> frozenset[str]:
@@ -154,6 +157,8 @@ class Project:
             (directory / INSTALLATION_FILE).write_bytes(self.installation.encode())
         if self.argv:
             (directory / ARGUMENTS_FILE).write_text(json.dumps(self.argv))
+        if self.zone is not None:
+            (directory / ZONE_FILE).write_bytes(msgspec.json.encode(self.zone))
         (directory / CODE_DIRECTORY).mkdir()
         for path, content in self.contents.items():
             target = directory / CODE_DIRECTORY / path

@@ -23,6 +23,7 @@ from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.search import search_data
 from swarm.apps.functions.stamps import Stamps, list_stamps
 from swarm.apps.functions.state import list_globals, stamp_value
+from swarm.apps.functions.zones import read_zone
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.results import Result, split_group
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, SentCode, name_kind
@@ -222,6 +223,7 @@ class Router:
 
         try:
             project = collect_project([definition.location for definition in definitions], self._included)
+            project = attrs.evolve(project, zone=read_zone())
             _check_command_line(project.argv)
             bundle = Bundle(definitions[0].name, project, partial(self._client.upload_input, self._job), self._notices)
         except OSError as exc:

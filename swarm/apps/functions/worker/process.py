@@ -24,7 +24,7 @@ import psutil
 import trio
 
 from swarm.apps.functions.children import import_functions, receive_functions
-from swarm.apps.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY
+from swarm.apps.functions.guest import ARGUMENTS_FILE, CODE_DIRECTORY, ZONE_FILE
 from swarm.apps.functions.interpreter import Interpreter
 from swarm.apps.functions.launchers import launch_own
 from swarm.apps.functions.messages import Request, Response, Setup
@@ -386,7 +386,7 @@ def create_directory(parent: Path, bundle: Path) -> Path:
     parent.mkdir(mode=0o700, exist_ok=True)
     directory = Path(tempfile.mkdtemp(dir=parent))
     try:
-        for name in (CODE_DIRECTORY, ARGUMENTS_FILE):
+        for name in (CODE_DIRECTORY, ARGUMENTS_FILE, ZONE_FILE):
             if (bundle / name).exists():
                 _link(bundle / name, directory / name)
     except OSError:

@@ -5,26 +5,21 @@ from __future__ import annotations
 import decimal
 import os
 import sys
-import tempfile
-import time
 import warnings
 from collections.abc import Mapping
-from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from swarm.apps.functions.reporter import WITHHELD_VARIABLES
-
-_ZONES: Final = "/usr/share/zoneinfo"
+from swarm.apps.functions.zones import TimeZone, apply_zone, read_zone
 
 
 def read_settings(variables: Mapping[str, str]) -> dict[str, Any]:
-    zone = os.environ.get("TZ", os.path.realpath("/etc/localtime").partition("zoneinfo/")[2] or "/etc/localtime")
+    zone = read_zone()
     filters: Any = warnings.filters
-    zone_file = Path(_ZONES, zone.removeprefix(":"))
     settings = {
         "variables": variables,
-        "zone": zone,
-        "zone_data": zone_file.read_bytes() if zone_file.is_file() else b"",
+        "zone": zone.name,
+        "zone_data": zone.data,
         "decimal": decimal.getcontext(),
         "recursion_limit": sys.getrecursionlimit(),
         "int_digits": sys.get_int_max_str_digits(),
@@ -43,13 +38,7 @@ def apply_settings(settings: Mapping[str, Any]) -> None:
     if "directory" in settings:  # on the program's own machine
         os.chdir(settings["directory"])
         sys.path[:] = settings["path"]
-    zone = settings["zone"]
-    if settings["zone_data"] and not os.path.isfile(f"{_ZONES}/{zone}"):
-        with tempfile.NamedTemporaryFile(delete=False) as file:
-            file.write(settings["zone_data"])
-        zone = file.name
-    os.environ["TZ"] = zone
-    time.tzset()
+    apply_zone(TimeZone(settings["zone"], settings["zone_data"]))
     decimal.setcontext(settings["decimal"])
     sys.setrecursionlimit(settings["recursion_limit"])
     sys.set_int_max_str_digits(settings["int_digits"])
