@@ -18,6 +18,8 @@ from swarm.wire import MAX_REPORT_BYTES
 MAX_DEPTH: Final = 5
 #: The failure reason for an input that does not fit on a worker.
 INPUT_TOO_LARGE: Final = "input_too_large"
+#: The failure reason for a call that another worker may complete, because this one lacked disk space or the like.
+WORKER_FAULT: Final = "worker_fault"
 #: The failure reason for a call whose worker has discarded its value (``Call.rejects_gaps``).
 GAP: Final = "gap"
 

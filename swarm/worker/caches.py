@@ -15,6 +15,7 @@ from swarm.system.process.retention import delete_tree
 from swarm.worker.checkpoints import CHECKPOINTS_DIRECTORY, delete_checkpoint
 from swarm.worker.copies import COPIES_DIRECTORY
 from swarm.worker.inputs.service import INPUTS_DIRECTORY
+from swarm.worker.metering import CHILDREN_DIRECTORY, delete_files
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.pending import referenced_cids
 from swarm.worker.run import BLOCKS_DIRECTORY, JOURNAL_FILE
@@ -32,6 +33,7 @@ def delete_caches(directory: Path) -> None:
         for checkpoint in list((directory / CHECKPOINTS_DIRECTORY).glob("*/")):
             delete_checkpoint(checkpoint)
         delete_tree(directory / CHECKPOINTS_DIRECTORY)
+        delete_files(directory / CHILDREN_DIRECTORY)
         journal_file = directory / JOURNAL_FILE
         if journal_file.exists() and (undelivered := trio.run(_list_undelivered, journal_file)):
             with closing(BlockStore(directory / BLOCKS_DIRECTORY, max_bytes=None)) as blocks:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
 import tempfile
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
@@ -20,19 +19,18 @@ import msgspec
 import structlog
 import trio
 
+from swarm.content.call_reports import WORKER_FAULT
 from swarm.executors.base import TaskFailed
-from swarm.ipfs.trees import measure_member
 from swarm.model import Reason, Via
 from swarm.protocol.poll import Grant
 from swarm.system.files.atomic import write_private
 from swarm.system.files.disk_full import translate_disk_full
-from swarm.system.text.sizes import format_bytes
 from swarm.wire import TaskBody
-from swarm.worker.inputs.cache import InputCache
 from swarm.worker.leasing.control import LeaseControl
 from swarm.worker.leasing.effects import Start
 from swarm.worker.leasing.lease_table import Lease, Stage
 from swarm.worker.leasing.poll import Apply
+from swarm.worker.metering import Meter, delete_files, measure_files
 from swarm.worker.wake import Wake
 
 log = structlog.get_logger()
@@ -48,8 +46,6 @@ RETRY_DELAY_S: Final = 5.0
 MIN_WAIT_S: Final = 60.0
 #: A call fails once its worker has died this many times in a row, each within ``SAVE_INTERVAL_S`` of the call's start.
 MAX_EARLY_DEATHS: Final = 10
-#: Measuring the files takes at most this share of the time.
-MAX_MEASURING_SHARE: Final = 0.1
 
 
 class Record(msgspec.Struct, kw_only=True):
@@ -84,7 +80,6 @@ class Checkpoint:
     is_open: bool = False
     resume_at: float = -math.inf
     earlier_s: float = 0.0
-    size_bytes: int = 0
 
     @property
     def files(self) -> Path:
@@ -95,7 +90,7 @@ class Checkpoints:
     """A worker's checkpoints. Create it after the journal has been recovered, and before the first poll.
 
     Args:
-        cache: Counts the checkpoints towards the worker's disk limit.
+        meter: Counts the checkpoints towards the worker's disk limit.
         is_durable: If false, the worker never restarts, and its calls are released like any others.
     """
 
@@ -103,7 +98,7 @@ class Checkpoints:
         self,
         data: Path,
         control: LeaseControl,
-        cache: InputCache,
+        meter: Meter,
         *,
         apply: Apply,
         clock: Callable[[], float],
@@ -113,7 +108,7 @@ class Checkpoints:
         self._control: Final = control
         self._machine: Final = control.machine
         self._leases: Final = control.machine.leases
-        self._cache: Final = cache
+        self._meter: Final = meter
         self._apply: Final = apply
         self._clock: Final = clock
         self._is_durable: Final = is_durable
@@ -137,8 +132,8 @@ class Checkpoints:
             delete_checkpoint(directory)
             return
         lease = self._leases.restore_call(record.task, record.fence, self._clock())
-        self._checkpoints.append(Checkpoint(directory, record, lease, self._clock(), size_bytes=size_bytes))
-        self._cache.total_bytes += size_bytes
+        self._checkpoints.append(Checkpoint(directory, record, lease, self._clock()))
+        self._meter.add(directory, size_bytes)
 
     def _find(self, fence: int) -> Checkpoint | None:
         lease = self._leases.by_fence.get(fence)
@@ -182,6 +177,7 @@ class Checkpoints:
             checkpoint = Checkpoint(directory, record, self._leases.by_fence[fence], self._clock())
             checkpoint.files.mkdir()
         self._checkpoints.append(checkpoint)
+        self._meter.add(directory)
         self._added.notify()
         return checkpoint
 
@@ -234,25 +230,12 @@ class Checkpoints:
 
     async def _limit_size(self, checkpoint: Checkpoint) -> None:
         while True:
-            started_at = trio.current_time()
             try:
-                size_bytes = await trio.to_thread.run_sync(measure_files, checkpoint.directory)
-            except OSError as exc:
-                detail = f"the worker cannot measure the call's checkpoint: {exc.strerror}"
-                raise TaskFailed(Reason.EXECUTOR_ERROR, detail, retryable=False) from exc
-            took_s = trio.current_time() - started_at
-            added_bytes = size_bytes - checkpoint.size_bytes
-            checkpoint.size_bytes = size_bytes
-            has_room = await self._cache.count_other(added_bytes, size_bytes=size_bytes)
-            # The inputs have one share. A call that is within its own must not lose its work because of the others.
-            share_bytes = min(self._cache.total_bytes, self._cache.max_bytes) / (len(self._checkpoints) + 1)
-            if not has_room and size_bytes > share_bytes:
-                detail = (
-                    f"the call's checkpoint of {format_bytes(size_bytes)} does not fit in this worker's free space "
-                    f"or its --max-disk of {format_bytes(self._cache.max_bytes)}"
-                )
-                raise TaskFailed(Reason.TOO_LARGE, detail, retryable=True)
-            await trio.sleep(max(CHECK_INTERVAL_S, took_s / MAX_MEASURING_SHARE))
+                await trio.sleep(await self._meter.check(checkpoint.directory))
+            except TaskFailed as exc:
+                if exc.reason != WORKER_FAULT:
+                    raise
+                raise TaskFailed(Reason.TOO_LARGE, exc.detail, retryable=True) from None  # the documented reason
 
     async def run(self) -> None:
         """Resume suspended calls, and delete the checkpoints of ended leases, until cancelled."""
@@ -295,42 +278,10 @@ class Checkpoints:
             if not checkpoint.is_open and not self._is_held(checkpoint):
                 await trio.to_thread.run_sync(delete_checkpoint, checkpoint.directory)
                 self._checkpoints.remove(checkpoint)
-                self._cache.total_bytes -= checkpoint.size_bytes
-
-
-def measure_files(directory: Path) -> int:
-    """Return the disk space that a call's files take, without following links.
-
-    Raises:
-        OSError: A directory is unreadable or too deep, so it could hide any amount.
-    """
-    size_bytes = 0
-    pending = [str(directory)]
-    while pending:
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(pending.pop()) as entries:
-            for entry in entries:
-                with contextlib.suppress(FileNotFoundError):  # the call is still writing
-                    size_bytes += measure_member(entry.stat(follow_symlinks=False).st_size)
-                    if entry.is_dir(follow_symlinks=False):
-                        pending.append(entry.path)
-    return size_bytes
+                self._meter.remove(checkpoint.directory)
 
 
 def delete_checkpoint(directory: Path) -> None:
-    """Delete a directory that no process uses. Sent code has written it, and ``shutil`` fails on deep trees."""
-    try:
-        (directory / RECORD_FILE).unlink(missing_ok=True)
-        pending = [directory]
-        while pending:
-            parent = pending.pop()
-            for path in list(parent.iterdir()):
-                if path.is_symlink() or not path.is_dir():
-                    path.unlink()
-                else:
-                    path.chmod(0o700)
-                    pending.append(path.rename(directory / os.urandom(8).hex()))  # this keeps all paths short
-            if parent != directory:
-                parent.rmdir()
-        directory.rmdir()
-    except OSError as exc:
-        log.warning("checkpoint_not_deleted", reason=str(exc))
+    with contextlib.suppress(OSError):  # without its record, a partly deleted checkpoint is never resumed
+        (directory / RECORD_FILE).unlink()
+    delete_files(directory)

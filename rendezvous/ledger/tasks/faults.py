@@ -13,13 +13,14 @@ from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.faults import MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S, Event, FaultRecord
 from rendezvous.ledger.policy.hours import check_hours
 from rendezvous.ledger.policy.quarantine import QUARANTINE_S, WINDOW_S
+from rendezvous.ledger.policy.retry import MAX_HANDOVERS
 from rendezvous.ledger.policy.versions import check_approved
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
 from rendezvous.ledger.tasks.quarantine import POLICY
-from swarm.content.call_reports import INPUT_TOO_LARGE
+from swarm.content.call_reports import INPUT_TOO_LARGE, WORKER_FAULT
 from swarm.model import Actor, Reason, Refusal, RefusalCode
 from swarm.wire.workers import FUNCTION_FAILS, Stall, to_line
 
@@ -166,7 +167,9 @@ def _count_failure(
 
 
 def _move_to_room(tx: Transaction, worker: WorkerRow, row: TaskRow, item: FailedItem) -> bool:
-    """Route a drop-in's call whose inputs did not fit to another worker, and return whether there is one."""
+    """Route a call that did not fit to another worker, and return whether there is one. This costs no attempt."""
+    if item.reason == WORKER_FAULT or (item.reason == Reason.TOO_LARGE and item.retryable):
+        return len(row.requirements.passed_over) <= MAX_HANDOVERS and has_other_worker(tx, row.requirements)
     if not row.requirements.confirms_errors or item.reason != INPUT_TOO_LARGE:
         return False
     if row.reason == Reason.EXECUTOR_ERROR and not has_other_worker(tx, row.requirements):

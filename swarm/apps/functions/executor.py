@@ -16,13 +16,14 @@ import structlog
 import trio
 
 from swarm.apps.functions.children import MAX_WAIT_S, Children, Needs, import_functions
+from swarm.apps.functions.exceptions import WorkerFault
 from swarm.apps.functions.group_run import GroupRun
 from swarm.apps.functions.messages import Offered, Request, Response, Setup, decode_response
 from swarm.apps.functions.presence import get_activity
 from swarm.apps.functions.process import STOP_WAIT_S, ChildDied, ChildProcess
 from swarm.apps.functions.source import UNKNOWN_VERSION
 from swarm.apps.functions.stamps import Stamps, list_differences
-from swarm.content.call_reports import Undone, encode_report
+from swarm.content.call_reports import WORKER_FAULT, Undone, encode_report
 from swarm.content.call_values import MAX_VALUE_BYTES
 from swarm.content.calls import Call, link_parts, name_kind
 from swarm.content.capture import KindLost
@@ -343,6 +344,9 @@ def _check_differences(call: Call, differences: tuple[str, ...], output: str) ->
 
 def _build_failure(call: Call, needs: Needs, response: Response, output: str) -> TaskFailed:
     assert response.reason is not None  # noqa: S101 -- the call has failed
+    if response.error is not None and (WorkerFault.__module__, WorkerFault.__name__) in response.error.classes:
+        detail = f"{response.error.message}; fix that on the worker, or add another worker"
+        return TaskFailed(WORKER_FAULT, detail, retryable=True, report=encode_report(None, output))
     is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
     directory = needs.starter and os.path.dirname(needs.starter)
     undone = tuple(sorted(response.undone))
@@ -475,7 +479,9 @@ async def _exchange(
     except ChildDied:
         await child.aclose()
         detail = f"the function's process {child.describe_exit()}"
-        raise TaskFailed(child.crash_reason, detail, report=report_output()) from None
+        raise child.failure or TaskFailed(child.crash_reason, detail, report=report_output()) from None
+    if child.failure is not None:  # it has answered while its descendants were being killed
+        raise child.failure
     response, record = answer
     if response.traceback:
         child.log_traceback(response.traceback)

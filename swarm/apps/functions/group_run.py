@@ -15,6 +15,7 @@ import trio
 from swarm.apps.functions.messages import Request, Response, Stretch, decode_response
 from swarm.apps.functions.process import ChildDied, ChildProcess
 from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, Failure, GroupResult, Span, encode_group
+from swarm.content.call_reports import WORKER_FAULT
 from swarm.content.calls import Group
 from swarm.content.manifest import ContentRef
 from swarm.content.scalars import MAX_VALUE_BYTES
@@ -149,7 +150,13 @@ class GroupRun:
         Raises:
             TaskFailed: The failure is the task's. A first call then moves to another worker, and counts against a
                 broken one, as a single call does. A crash must not outvote the result of another worker.
+                A chunk also moves as a whole if its worker is at fault.
         """
+        if error.reason == WORKER_FAULT:
+            if self.is_at_start or not self._is_automatic or self._is_compared:
+                raise error
+            self._leave_next()
+            return
         may_retry = is_retryable(error.reason, None) if error.retryable is None else error.retryable
         is_final = not may_retry or self._attempt >= self._group.attempts
         if (self.is_at_start and (self._is_automatic or not is_final)) or (may_retry and self._is_compared):

@@ -19,7 +19,7 @@ from swarm.apps.functions.launchers import Launch
 from swarm.apps.functions.messages import Request, Response, Setup
 from swarm.apps.functions.output import MAX_KEPT_BYTES, PIPE_BYTES, Capture, Output, write_to_log
 from swarm.content.environment import EnvironmentReport
-from swarm.executors.base import Tools
+from swarm.executors.base import TaskFailed, Tools
 from swarm.model import Reason
 from swarm.system.platform.files import is_empty_directory
 from swarm.system.platform.processes import SIGNAL_BASE
@@ -55,6 +55,7 @@ class ChildProcess:
         pid: Its process ID as it sees that, once it has imported a function.
         launched_pid: The ID of the process that the launcher has started, which may be an ancestor of that one.
         kill_reason: The limit that it was killed for, if any.
+        failure: The failure of its call, if it was killed for its files.
         stamps: The stamps that it has reported, and that have not been checked yet.
         environment: The report of its last failed import, if it runs sent code.
         held: Paths in the worker's cache that it needs between calls. Add each while its entry is open. The cache
@@ -77,6 +78,7 @@ class ChildProcess:
         self.stamps: dict[str, str] = {}
         self.environment: EnvironmentReport | None = None
         self.kill_reason: str | None = None
+        self.failure: TaskFailed | None = None
         self.held: set[Path] = set()
         self._output = output
         self._keeps_files = keeps_files

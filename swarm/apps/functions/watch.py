@@ -197,7 +197,7 @@ class Watch:
         """Enforce a sandbox's limit where the kernel does not, as for the superuser."""
         for child, tree in self.trees.items():
             if len(tree.processes) > child.max_processes:
-                self._kill_offender(child, f"it had more than {child.max_processes} processes")
+                self.kill_offender(child, f"it had more than {child.max_processes} processes")
 
     async def _limit_memory(self, limit_bytes: int) -> None:
         """End idle children if that is enough, and otherwise a build or the child furthest above its reservation."""
@@ -218,13 +218,13 @@ class Watch:
             f"the worker's functions together exceeded its --max-memory of {format_bytes(limit_bytes)}; "
             f"this process used {format_bytes(memory[child])}"
         )
-        self._kill_offender(child, reason)
+        self.kill_offender(child, reason)
         if (call := calls.get(child)) is not None:
             share_bytes = reserved[child] or limit_bytes * call.resources.cores / self._children.size
             if memory[child] <= share_bytes:  # its neighbours have taken the memory
                 call.interrupt(reason)
 
-    def _kill_offender(self, child: Process, reason: str) -> None:
+    def kill_offender(self, child: Process, reason: str) -> None:
         log.warning("child_killed", reason=reason)
         self.kill(child, reason)
 

@@ -120,7 +120,7 @@ class InputCache:
         evict_results: Deletes the results that are no longer needed.
 
     Attributes:
-        total_bytes: The size of all inputs, counting incomplete ones in full, and of the checkpoints.
+        total_bytes: The size of all inputs, counting incomplete ones in full, and of the directories that calls write.
     """
 
     def __init__(

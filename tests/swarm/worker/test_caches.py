@@ -16,7 +16,7 @@ from swarm.ipfs.blocks import BlockStore
 from swarm.ipfs.cid import raw_cid
 from swarm.protocol.identity import lock_directory, open_identity
 from swarm.worker.caches import delete_caches
-from swarm.worker.checkpoints import measure_files
+from swarm.worker.metering import measure_files
 from swarm.worker.outbox.journal import open_journal
 from swarm.worker.outbox.records import JournalRecord, State
 

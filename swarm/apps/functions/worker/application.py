@@ -23,6 +23,7 @@ from swarm.protocol.poll import MAX_IDLE_JOBS, PollRequest, PollResponse
 from swarm.worker.application import ProcessUsage, Services, Startup, WorkerApplication
 from swarm.worker.checkpoints import Checkpoints
 from swarm.worker.inputs.cache import InputCache
+from swarm.worker.metering import Meter
 from swarm.worker.p2p import report_addresses
 from swarm.worker.results import Deferred, Executed, Failure, Result
 from swarm.worker.status import JobStatus, ProcessStatus
@@ -68,21 +69,22 @@ class Functions(WorkerApplication):
     def start(self, services: Services) -> None:
         self._services = services
         settings, start_soon = services.settings, services.nursery.start_soon
-        self._start_checkpoints(services)
+        meter = Meter(services.input_cache)
+        self._start_checkpoints(services, meter)
         if settings.runs_sent_code:
-            self._start_code_executor(services)
+            self._start_code_executor(services, meter)
         if settings.min_wage_wei and self._children is not None:
             start_soon(leave_underpaid_jobs, settings.min_wage_wei, self._children, services.machine)
         if settings.agent is not None and not settings.p2p:
             opened = partial(report_addresses, services.machine, services.wake)
             start_soon(run_introduced_peer, services.p2p, settings.agent, services.identity, services.storage, opened)
 
-    def _start_checkpoints(self, services: Services) -> None:
+    def _start_checkpoints(self, services: Services, meter: Meter) -> None:
         """Recover the checkpoints. A worker that no longer runs functions must still give up their calls."""
         self._checkpoints = Checkpoints(
             services.identity.directory,
             services.control,
-            services.input_cache,
+            meter,
             apply=services.apply,
             clock=services.clock,
             is_durable=services.settings.journal,
@@ -91,7 +93,7 @@ class Functions(WorkerApplication):
             self._children.checkpoints = self._checkpoints
         services.nursery.start_soon(self._checkpoints.run)
 
-    def _start_code_executor(self, services: Services) -> None:
+    def _start_code_executor(self, services: Services, meter: Meter) -> None:
         from swarm.apps.functions.worker.fetching import Fetcher
 
         start_soon = services.nursery.start_soon
@@ -100,6 +102,7 @@ class Functions(WorkerApplication):
             services.machine.handshake.withdraw_label,
             services.api,
             services.identity.address,
+            meter=meter,
             traffic=services.traffic,
             on_received=services.counters.add_downloaded,
             start_soon=start_soon,

@@ -38,8 +38,8 @@ from swarm.apps.functions.worker.process import (
 from swarm.apps.functions.worker.python_downloads import PythonDownloads, list_downloadable
 from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_installed_versions
 from swarm.apps.functions.worker.relay import Relay, RelayCapture, send_live_output
-from swarm.apps.functions.worker.sandbox import GPU, NETWORK, Sandbox
-from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, Call, SentCode
+from swarm.apps.functions.worker.sandbox import GPU, NETWORK, Sandbox, can_supervise_without_sandbox
+from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, SUPERVISED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.installed import Installation, read_installation
 from swarm.content.layout import LAYOUT_LABEL, Layout, read_layout
@@ -50,12 +50,12 @@ from swarm.errors import ApiError, ApiUnreachable, MalformedInput
 from swarm.executors.base import TaskDeferred, TaskFailed, Tools
 from swarm.installer.python import Build
 from swarm.model import Cid, JobId, Reason
-from swarm.system.process.retention import delete_tree
 from swarm.system.text.sizes import format_bytes
 from swarm.wire import TaskBody
 from swarm.worker.api.client import ApiClient
 from swarm.worker.inputs.cache import InputCache
 from swarm.worker.inputs.trees import measure_tree
+from swarm.worker.metering import CHECK_INTERVAL_S, Meter, delete_files
 from swarm.worker.preparations import Preparations
 from swarm.worker.traffic import Traffic
 
@@ -63,6 +63,8 @@ _BUNDLE_NAME: Final = "bundle"
 _SNAPSHOT_NAME: Final = "files"
 #: A pool limits the files. The lock, the directories and the archive's headers need some more.
 _MAX_STORED_BYTES: Final = MAX_BUNDLE_BYTES * 11 // 10
+#: An idle child that has more on disk, such as the outputs of its last call, is ended to free that.
+_MAX_IDLE_BYTES: Final = 10_000_000
 
 _T = TypeVar("_T")
 
@@ -95,6 +97,8 @@ class CodeExecutor(FunctionExecutor):
         self._inherited: Final = read_inherited(agent)
         versions, self._builds = _list_pythons(variables) if agent is None else ([OWN_PYTHON], {})
         labels = tuple(PYTHON_LABEL_PREFIX + version for version in versions)
+        if agent is None and (can_supervise_without_sandbox() if sandbox is None else sandbox.can_supervise):
+            labels += (SUPERVISED_LABEL,)
         if self._program is not None:
             labels += (IN_PLACE_LABEL,)
         if sandbox is not None or agent is not None:
@@ -117,7 +121,7 @@ class CodeExecutor(FunctionExecutor):
         self._plans: Final[LRUCache[tuple[str | None, str, Cid, str | None], Plan]] = LRUCache(100)
         self._installations: Final[LRUCache[tuple[str | None, Cid], Installation | None]] = LRUCache(100)
         self._logged: Final[LRUCache[tuple[JobId, Cid], None]] = LRUCache(100)
-        delete_tree(directory)  # a crash may have left some
+        delete_files(directory)  # a crash may have left some
 
     def start(
         self,
@@ -126,6 +130,7 @@ class CodeExecutor(FunctionExecutor):
         api: ApiClient,
         address: str,
         *,
+        meter: Meter,
         traffic: Traffic | None,
         on_received: Callable[[int], object],
         start_soon: Callable[..., None],
@@ -134,6 +139,8 @@ class CodeExecutor(FunctionExecutor):
     ) -> None:
         """Provide what exists only after the worker has announced its executors."""
         self._api = api
+        self._meter = meter
+        self._start_soon = start_soon
         self._fetcher = fetcher if self._inherited else None  # only an added host gets files
         self._address = address
         self._traffic = traffic
@@ -206,15 +213,15 @@ class CodeExecutor(FunctionExecutor):
         return Needs(
             function=call.function,
             resources=call.resources,
-            owner=f"{task.job} {setup}",
+            owner=f"{task.job} {setup} {code.is_on_disk}",
             start_guest=partial(self._start_child, call, task, environment, snapshot, tools),
             reuse_key=reuse_key,
             entry=call.entry,
         )
 
     def _is_renewable(self, code: SentCode) -> bool:
-        """Return whether a later job may take over a child. Only a sandbox confines what calls can leave behind."""
-        return code.reuse_key is not None and self._sandbox is not None
+        """Return whether a later job may take over a child. Only a sandbox in memory confines what calls leave."""
+        return code.reuse_key is not None and self._sandbox is not None and not code.is_on_disk
 
     async def _open_installed(self, code: SentCode, sender: str, tools: Tools, held: AsyncExitStack) -> Unpacked | None:
         """Open the compiled files that come from the caller's machine, if there are any, and if they can run here."""
@@ -279,8 +286,11 @@ class CodeExecutor(FunctionExecutor):
             variables = {**variables, "PYTHONHASHSEED": str(seed)}
         if self._is_renewable(_get_code(call)):
             variables = {**variables, **KEEPER_VARIABLES}
+        is_on_disk = _get_code(call).is_on_disk
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             layout = await trio.to_thread.run_sync(read_layout, tree)
+            if layout is not None and is_on_disk:
+                raise TaskFailed(Reason.BAD_SPEC, "a call on disk cannot have a layout")
             directory = await trio.to_thread.run_sync(create_directory, self._directory, tree)
         if layout is not None and self._fetcher is None:
             layout = msgspec.structs.replace(layout, offered=())
@@ -288,14 +298,18 @@ class CodeExecutor(FunctionExecutor):
         pid_seed = zlib.crc32(task.job.encode()) + tools.fence  # a new root repeats the fences of an earlier one
         variables = {**owners, **variables}
         try:
-            child = await self._create_child(directory, layout, environment, snapshot, variables, capture, pid_seed)
+            child = await self._create_child(
+                directory, layout, environment, snapshot, variables, capture, pid_seed, is_on_disk=is_on_disk
+            )
         except BaseException:
-            delete_tree(directory)
+            delete_files(directory)
             raise
         child.held.update(filter(None, (tree, snapshot)))
         if environment is not None:
             child.held.update(environment.list_directories())
         self._children.watch.add(child)
+        if child.metered is not None:
+            self._start_soon(self._limit_files, child, child.metered)
         try:
             if self._fetcher is not None and layout is not None and layout.offered:
                 child.fetching = self._fetcher.listen(directory)
@@ -309,6 +323,26 @@ class CodeExecutor(FunctionExecutor):
             raise
         return child
 
+    async def _limit_files(self, child: ChildProcess, directory: Path) -> None:
+        """Meter a child's files for as long as it runs. Its calls never wait for that."""
+        watch = self._children.watch
+        self._meter.add(directory)
+        try:
+            await trio.sleep(CHECK_INTERVAL_S)
+            while child.is_running:
+                delay_s = await self._meter.check(directory, list(watch.trees[child].processes))
+                if self._meter.sizes[directory] > _MAX_IDLE_BYTES and child in self._children.list_idle():
+                    await self._children.end_idle([child])
+                    return
+                await trio.sleep(delay_s)
+        except TaskFailed as exc:
+            if child.is_running:  # otherwise, its files were being deleted
+                child.failure = exc
+                watch.kill_offender(child, exc.detail)
+                await self._children.end_idle([child])
+        finally:
+            self._meter.remove(directory)
+
     async def _create_child(  # noqa: PLR0917 -- it is a part of _start_child
         self,
         directory: Path,
@@ -318,6 +352,8 @@ class CodeExecutor(FunctionExecutor):
         variables: Mapping[str, str],
         capture: RelayCapture | None,
         pid_seed: int,
+        *,
+        is_on_disk: bool,
     ) -> GuestProcess:
         if self._program is not None and layout is not None:
             return InPlaceProcess(self._program, layout, directory, variables, capture)
@@ -329,11 +365,18 @@ class CodeExecutor(FunctionExecutor):
             layers = await trio.to_thread.run_sync(create_layers, directory, layout, snapshot)
         if self._sandbox is not None:
             return SandboxedProcess(
-                self._sandbox, directory, environment, variables, capture, layers=layers, pid_seed=pid_seed
+                self._sandbox,
+                directory,
+                environment,
+                variables,
+                capture,
+                layers=layers,
+                pid_seed=pid_seed,
+                is_on_disk=is_on_disk,
             )
         if layers is not None:
             variables = {**variables, **link_layers(layers)}
-        return GuestProcess(directory, environment, variables, capture)
+        return GuestProcess(directory, environment, variables, capture, is_on_disk=is_on_disk)
 
     async def _load(self, child: ChildProcess, call: Call) -> None:
         assert isinstance(child, GuestProcess)  # noqa: S101 -- see _list_needs

@@ -58,6 +58,7 @@ from swarm.model import Reason
 from swarm.system.platform.processes import SIGNAL_BASE
 from swarm.system.platform.resources import read_resident_bytes
 from swarm.system.process.retention import delete_tree
+from swarm.worker.metering import delete_files
 
 #: The limit on a sandbox's processes and threads.
 MAX_PROCESSES: Final = 512
@@ -73,6 +74,7 @@ RENEWAL_TIMEOUT_S: Final = 60.0
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
+_SCRATCH_NAME: Final = "scratch"
 #: Most libraries look for optional packages. A pool adds those that it has, so they dedicate no process.
 _PACKAGE_KINDS: Final = (Kind.METADATA, Kind.MODULE, Kind.PLUGINS)
 
@@ -85,6 +87,10 @@ class GuestProcess(ChildProcess):
         environment: The virtual environment.
         variables: The environment variables that limit its threads and GPUs.
         capture: Reads its output, if that is relayed.
+        is_on_disk: See ``SentCode``.
+
+    Attributes:
+        metered: The directory that has all of its calls' files, if they count towards the worker's disk limit.
     """
 
     max_import_s = MAX_IMPORT_S
@@ -95,8 +101,11 @@ class GuestProcess(ChildProcess):
         environment: Environment | None,
         variables: Mapping[str, str],
         capture: RelayCapture | None,
+        *,
+        is_on_disk: bool = False,
     ) -> None:
         self.capture: Final = capture
+        self.metered: Final = directory / _SCRATCH_NAME if is_on_disk else None
         #: The scope of the server from which it fetches files.
         self.fetching = trio.CancelScope()
         self._own_directory: Final = directory
@@ -112,7 +121,7 @@ class GuestProcess(ChildProcess):
     def _lay_out(self, environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
         """Return the child's view of its directory, its interpreter, and its variables."""
         assert environment is not None  # noqa: S101 -- only a child that runs in place has none
-        scratch = self._own_directory / "scratch"
+        scratch = self._own_directory / _SCRATCH_NAME
         for name in OWN_DIRECTORIES.values():
             (scratch / name).mkdir(parents=True)
         path = None if environment.runtime is None else (str(environment.runtime),)
@@ -122,6 +131,9 @@ class GuestProcess(ChildProcess):
     async def start(self) -> None:
         """Wait until the child is ready for its code, or raise ``ChildDied``."""
         await import_functions(self, Setup())
+
+    def prepare_directory(self) -> Path | None:
+        return super().prepare_directory() if self.metered is None else None
 
     def build_setup(self, code: SentCode, names: Iterable[str]) -> Setup:
         """Return the message that imports a function, and stamps some globals."""
@@ -183,7 +195,7 @@ class GuestProcess(ChildProcess):
 
     def _clean_up(self, is_graceful: bool) -> None:
         super()._clean_up(is_graceful)
-        delete_tree(self._own_directory)
+        delete_files(self._own_directory)
 
 
 class SandboxedProcess(GuestProcess):
@@ -202,7 +214,11 @@ class SandboxedProcess(GuestProcess):
         *,
         layers: Layers | None = None,
         pid_seed: int = 0,
+        is_on_disk: bool = False,
     ) -> None:
+        if is_on_disk:
+            layers = Layers({}, directory / _SCRATCH_NAME, is_on_disk=True)
+            layers.mount_point.mkdir()
         self._pid_seed: Final = pid_seed
         self._sandbox: Final = sandbox
         self._layers: Final = layers
@@ -216,7 +232,7 @@ class SandboxedProcess(GuestProcess):
         if self._checkpoint is not None:
             (directory / CHECKPOINT.name).mkdir()
             variables = {**variables, CHECKPOINT_VARIABLE: str(CHECKPOINT)}
-        super().__init__(directory, environment, variables, capture)
+        super().__init__(directory, environment, variables, capture, is_on_disk=is_on_disk)
 
     def _lay_out(self, environment: Environment | None) -> tuple[PurePath, Interpreter, Mapping[str, str]]:
         assert environment is not None  # noqa: S101 -- only a child that runs in place has none

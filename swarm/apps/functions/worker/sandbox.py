@@ -74,6 +74,8 @@ layers=lowerdir=code${4:+:snapshot},upperdir=upper,workdir=work
 shift 4
 exec "$@"
 """
+#: A program that prints something only if the supervisor works.
+_PROBE: Final = "from swarm.apps.functions.guest import can_supervise; can_supervise() and print(True)"
 _CHECK_TIMEOUT_S: Final = 60.0
 #: Linux follows at most this many links in a path.
 _MAX_LINKS: Final = 40
@@ -92,13 +94,13 @@ _MIN_BUBBLEWRAP: Final = (0, 8)
 
 @attrs.frozen
 class Layers:
-    """The parts of a writable root directory with a caller's layout.
+    """The parts of a writable root directory, which may have a caller's layout.
 
     Attributes:
         lower: The worker's directory for each of the sandbox's lower layers.
         mount_point: An empty directory.
         claimed: The caller's files and directories. They hide the worker's own.
-        is_on_disk: The mount point itself is the root directory, because fetched files may not fit in memory.
+        is_on_disk: The mount point itself is the root directory, because its files may not fit in memory.
     """
 
     lower: Mapping[str, Path]
@@ -116,25 +118,28 @@ class Sandbox:
         data: The worker's data directory. It stays hidden even within a granted directory.
         scratch_bytes: The size of each scratch directory.
         has_overlay: Without an overlay, each process copies its lower layers.
+        can_supervise: A check has shown that the supervisor works in it.
     """
 
     grants: tuple[str, ...] = ()
     data: Path | None = None
     scratch_bytes: int = 1_000_000
     has_overlay: bool = False
+    can_supervise: bool = False
 
-    def check(self) -> None:
-        """Raise ``ConfigurationError`` unless a child can start in this sandbox."""
+    def check(self) -> Sandbox:
+        """Return this sandbox with ``can_supervise`` set, or raise ``ConfigurationError`` if no child can start."""
         if sys.platform != "linux":
             raise ConfigurationError("the sandbox for sent code works only on Linux", hint=_WAIVER_HINT)
         if find_bubblewrap() is None:
             hint = f"{apparmor.choose_remedy() if apparmor.is_restrictive() else _INSTALL_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError("the sandbox for sent code needs bubblewrap", hint=hint)
-        done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.apps.functions.child")
+        done = self._try(f"import sys; sys.path.append('{RUNTIME}'); import swarm.apps.functions.child; {_PROBE}")
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
             hint = f"{apparmor.choose_remedy() if apparmor.is_restrictive() else _NAMESPACE_HINT}\n{_WAIVER_HINT}"
             raise ConfigurationError(f"the sandbox for sent code does not start: {cause}", hint=hint)
+        return attrs.evolve(self, can_supervise=bool(done.stdout))
 
     def add_overlay(self) -> Sandbox:
         """Return a sandbox with an overlay if that works here. An upper layer in memory needs Linux 6.6."""
@@ -262,6 +267,13 @@ class Sandbox:
             yield from _CA_BUNDLES
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
+
+
+def can_supervise_without_sandbox() -> bool:
+    """Try the supervisor in a new process, because a worker has threads and must not fork."""
+    if sys.platform != "linux":
+        return False
+    return bool(subprocess.run([sys.executable, "-P", "-c", _PROBE], capture_output=True, check=False).stdout)
 
 
 def _follow_shared_links(path: str, shared: Sequence[str]) -> str:

@@ -30,9 +30,9 @@ from swarm.system.platform.resources import (
 from swarm.system.text.sizes import format_bytes
 from swarm.wire.enrolment import MAX_KINDS
 from swarm.worker.application import Startup
+from swarm.worker.metering import CHILDREN_DIRECTORY
 from swarm.worker.settings import MAX_SLOTS, WorkerSettings
 
-CHILDREN_DIRECTORY: Final = "children"
 #: The part of a batch job's memory that is left for the worker's own process.
 OWN_MEMORY_BYTES: Final = 500_000_000
 
@@ -111,8 +111,7 @@ def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
     )
     cache_runtime()
     if settings.agent is None:
-        sandbox.check()
-        return sandbox.add_overlay()
+        return sandbox.check().add_overlay()
     # A program is waiting. Its hub has tested bubblewrap, and an overlay that works shows that Python starts there.
     sandbox = sandbox.add_overlay()
     if not sandbox.has_overlay:
