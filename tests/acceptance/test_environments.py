@@ -4,6 +4,7 @@ import importlib
 import json
 import mimetypes
 import os
+import socket
 import sqlite3
 import subprocess
 import textwrap
@@ -69,11 +70,13 @@ def f():
     return {name: value for name, value in os.environ.items() if name.startswith("APP_")}
 """
 HARMLESS = """
-import glob, importlib.metadata, mimetypes, os, pickle, platform, shutil, socket, subprocess, tempfile, zoneinfo
+import glob, importlib.metadata, mimetypes, os, pickle, platform, shutil, socket, subprocess, sys, tempfile, zoneinfo
 from pathlib import Path
 import cachinglib, swarm
 
 os.environ.setdefault("LAB_MODE", "fast")
+sys.path.insert(0, "vendor/lib")
+import colorsys
 
 class Reader:
     opener = open
@@ -86,6 +89,10 @@ def f():
     list(importlib.metadata.distributions()), os.makedirs(os.getcwd(), exist_ok=True), Path().mkdir(exist_ok=True)
     os.path.exists("nowhere.txt"), os.getenv("UNSET"), os.environ["HOME"], shutil.which("absent"), glob.glob("*.py")
     subprocess.run(["true"], env=os.environ.copy()), dict(os.environ), platform.platform(), zoneinfo.ZoneInfo("UTC")
+    list(Path().glob("*.py")), glob.glob("vendor/*.csv"), socket.socket().connect_ex(("127.0.0.1", 1))
+    subprocess.run("sort job.py | grep unrelated.txt > $TMPDIR/tmplines", shell=True, check=True)
+    subprocess.run(["cat", os.path.expanduser("~/.labrc")], capture_output=True)
+    subprocess.run([sys.executable, "-c", "import os, ssl; os.listdir(), os.listdir()"], check=True)
     return socket.gethostbyname("localhost"), mimetypes.guess_type("a.docx")[0]
 """
 CACHING_LIBRARY = """
@@ -93,6 +100,43 @@ import os
 os.getenv("LAB_SCALE"), os.path.exists("/etc/passwd"), os.path.exists(os.path.expanduser("~/.labrc"))
 os.makedirs(os.path.expanduser("~/.cache/lib"), exist_ok=True)
 open(os.path.expanduser("~/.cache/lib/fonts.json"), "w").close()
+"""
+SWALLOWED = """
+import contextlib, glob, os, sqlite3, subprocess, urllib.request
+
+def f():
+    for url in ("http://data.invalid/", "http://127.0.0.1:PORT/"):
+        with contextlib.suppress(OSError):
+            urllib.request.urlopen(url)
+    with contextlib.suppress(sqlite3.Error):
+        sqlite3.connect("maps/geo.db").execute("select * from places")
+    glob.glob("*.py"), os.path.exists("/etc/shells")
+    subprocess.run("grep word *.txt | head -1", shell=True, capture_output=True)
+"""
+SETTINGS = """
+import datetime, decimal, subprocess, swarm
+
+def divide():
+    return str(decimal.Decimal(1) / 3)
+
+def set_precision():
+    decimal.getcontext().prec = 5
+
+def read_days():
+    return datetime.datetime.fromtimestamp(1700000000).day, subprocess.getoutput("date -d @1700000000 +%d")
+
+def use_job():
+    global JOB
+    JOB = globals().get("JOB") or subprocess.Popen(["cat"], stdin=subprocess.PIPE)
+    return JOB.poll()
+
+if __name__ == "__main__":
+    with swarm.Pool(1) as pool:
+        print(pool.submit(read_days).result(), [pool.submit(use_job).result() for _ in range(2)])
+        set_precision()
+        print(pool.submit(divide).exception())
+    with swarm.Pool(1, initializer=set_precision) as pool:
+        print(pool.submit(divide).result())
 """
 ARITHMETIC = """
 import sys, zoneinfo
@@ -142,6 +186,28 @@ def test_the_error_names_what_only_one_machine_has(lab, tmp_path):
     assert sorted(named) == sorted([*paths, *others, "/tmp/results/out.txt", "~/.lab/out.txt", "$TMPDIR/out.txt"])
 
 
+def test_the_failures_of_compiled_code_commands_and_connections_are_gaps(lab, tmp_path):
+    write_files(tmp_path, {"maps/geo.db": "", "a.txt": "word"})
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        port = server.getsockname()[1]
+        output, error = run(lab, tmp_path, SWALLOWED.replace("PORT", str(port)))
+    assert output == GAPS
+    named = {line.strip() for line in error.splitlines() if line.startswith("  ")}
+    assert named == {"data.invalid", f"localhost:{port}", "maps", "maps/geo.db", "/etc/shells", "a.txt"}
+
+
+def test_a_call_has_the_time_zone_and_never_another_precision(lab, tmp_path):
+    write_files(tmp_path, {"job.py": SETTINGS})
+    done = lab.run_program(tmp_path / "job.py", TZ="Asia/Tokyo")
+    assert done.stdout.splitlines() == [
+        "(15, '15') [None, None]",
+        "Set these at the top level of the module, or in Pool(initializer=...).",
+        "Workers import your modules again, so job.divide() would see other values of:",
+        "  decimal.prec",
+        "0.33333",
+    ], done.stderr
+
+
 def test_a_missed_file_fails_every_call_until_it_is_sent_or_the_gap_is_accepted(lab, tmp_path):
     write_files(tmp_path, {"rates.json": "12"})
     source = """
@@ -175,7 +241,7 @@ def test_a_detached_call_has_its_gap_in_any_directory(lab, tmp_path):
 
 def test_harmless_lookups_are_no_gaps(lab, tmp_path):
     install(lab.index, tmp_path, "cachinglib", CACHING_LIBRARY)
-    write_files(tmp_path, {"home/.labrc": "", "unrelated.txt": ""})
+    write_files(tmp_path, {"home/.labrc": "", "unrelated.txt": "", "vendor/lib/unused.py": ""})
     expected = [("127.0.0.1", mimetypes.guess_type("a.docx")[0])] * 3
     assert run(lab, tmp_path, HARMLESS, LAB_SCALE="2", LANG="de_DE.UTF-8") == (str(expected), "")
 

@@ -104,7 +104,7 @@ def test_a_subprocess_has_the_gap_if_it_gets_a_directory_that_lacks_hidden_files
     harmless = (
         "subprocess.call(['cat', data / 'v1/a.csv', data / 'v1 copy/a.csv'])",
         "os.system(f'cat \"{data}\"/v1/a.csv {data}/v1/*.csv')",
-        "subprocess.call(['ls', '/', data / 'v2'], cwd=data / 'v2')",
+        "subprocess.call(['ls', '-d', '/', data / 'v2'], cwd=data / 'v2')",
     )
     with swarm.Pool(1, client=client) as pool:
         handle = pool.put(data)

@@ -285,7 +285,7 @@ def test_sent_code_sees_nothing_of_the_owner(lab, pool, functions):
         assert "cannot return the file" in str(failure(pool.submit(functions.return_link, str(path))))
     assert result(pool.submit(functions.find, SECRET)) == []
     description = result(pool.submit(functions.describe))
-    assert description["processes"] == 2
+    assert description["processes"] == 3  # with bubblewrap and the supervisor
     assert description["niceness"] > 0
     with socket.create_server(("127.0.0.1", 0)) as server:
         assert isinstance(failure(pool.submit(functions.connect, server.getsockname()[1])), ConnectionRefusedError)

@@ -38,7 +38,7 @@ from swarm.apps.functions.paths import check_path, is_signed
 from swarm.apps.functions.renewal import RENEWABLE_VARIABLE, fork_for_each_job
 from swarm.apps.functions.reporter import Reporter
 from swarm.apps.functions.stamps import ImportObserver
-from swarm.apps.functions.state import stamp_globals
+from swarm.apps.functions.state import is_setting, stamp_globals, stamp_settings
 from swarm.content.call_groups import MAX_AUTOMATIC_BYTES, split_arguments
 from swarm.content.call_reports import GAP, Undone
 from swarm.content.dropin_format import RUNNER
@@ -107,6 +107,7 @@ def serve(
     kill_group_on_close(lifeline)
     set_process_name("swarm-task")
     keep_freed_memory()
+    connection.setblocking(True)  # the program may have set a default timeout
     _hide_from_descendants(connection)
     if initializer is not None:
         initializer()
@@ -142,7 +143,9 @@ def _send(connection: socket.socket, message: Imported | Response, body: bytes =
             output.flush()
     for flush in _flushers:
         flush()
-    connection.sendall(encode_frame(msgspec.json.encode(message), body))
+    frame = memoryview(encode_frame(msgspec.json.encode(message), body))
+    while frame:  # a supervisor would pause this process at each use of sendall()
+        frame = frame[os.write(connection.fileno(), frame) :]
 
 
 class _Runner:
@@ -196,8 +199,9 @@ class _Runner:
             if all(where.module != _COMMAND_MODULE for where in setup.locations):
                 self._guest = install_observer(bundle, is_drop_in=RUNNER in setup.locations)
         try:
-            found = {name: task.function for name, task in import_definitions(setup.targets).items()}
-            found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
+            with self._watch_function():
+                found = {name: task.function for name, task in import_definitions(setup.targets).items()}
+                found |= {f"{where.module}.{where.name}": import_function(where) for where in setup.locations}
         except ConfigurationError as exc:
             report = None if self._guest is None else self._guest.report(has_failed=True)
             return Imported(error=make_encodable(str(exc)), hint=make_encodable(exc.hint or ""), environment=report)
@@ -212,7 +216,11 @@ class _Runner:
         """Return the stamps that some globals had after their import. Other functions may have changed them since."""
         if setup.bundle_path is not None and RUNNER not in setup.locations:
             self._stamps = stamp_globals(Path(os.fsdecode(setup.bundle_path), CODE_DIRECTORY)) | self._stamps
-        return {key: self._stamps[key] for key in setup.globals if key in self._stamps}
+        stamps = {key: self._stamps[key] for key in setup.globals if key in self._stamps}
+        if settings := list(filter(is_setting, setup.globals)):  # an initializer may have changed these
+            changed = stamp_settings()
+            stamps |= {key: changed.get(key, "") for key in settings}
+        return stamps
 
     def answer(self, request: Request, body: bytes, send: Callable[[Response, bytes], None]) -> None:
         """Run a call, or a stretch of a group's calls, and send each response with the record of its result."""
@@ -256,7 +264,8 @@ class _Runner:
             self._observer.begin_call()
         directory = None if request.is_initializer else _get_directory()
         try:
-            result = _call(self._functions[request.function], args, kwargs)
+            with self._watch_function():
+                result = _call(self._functions[request.function], args, kwargs)
         except BaseException as exc:  # noqa: BLE001 -- supervision boundary: even sys.exit() fails only the call
             response = self._describe_error(exc, Codec(classes=codec.classes))
             return msgspec.structs.replace(response, undone=_restore_directory(directory)), b""
@@ -274,6 +283,9 @@ class _Runner:
         if len(files) > MAX_FILES:
             return Response("executor_error", f"a result can have at most {MAX_FILES:,} files"), b""
         return Response(files=files, undone=undone), encoded.data
+
+    def _watch_function(self) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext() if self._guest is None else self._guest.watch_function()
 
     def _build_decoder(self, codec: Codec, request: Request, body: bytes) -> _Decode:
         paths = {file: Path(os.fsdecode(path)) for file, path in request.files}

@@ -96,7 +96,7 @@ def get_watcher() -> CallWatcher:
 
 def install_observer(directory: Path, *, is_drop_in: bool) -> Reporter:
     """Begin to observe the code of a bundle that this process has entered."""
-    observer = _choose_observer(is_drop_in=is_drop_in)(directory / CODE_DIRECTORY, get_view(), get_in_place())
+    observer = _create_observer(directory / CODE_DIRECTORY, is_drop_in=is_drop_in)
     observer.install()
     _watchers[0] = observer
     return observer
@@ -114,14 +114,18 @@ def can_supervise() -> bool:
     return client.can_supervise()
 
 
-def _choose_observer(*, is_drop_in: bool) -> type[Reporter]:
-    if is_drop_in and can_supervise():
+def _create_observer(code: Path, *, is_drop_in: bool) -> Reporter:
+    if not can_supervise():
+        from swarm.apps.functions.observer import Observer
+
+        return Observer(code, get_view(), get_in_place())
+    if is_drop_in:
         from swarm.apps.functions.supervised import SupervisedObserver
 
-        return SupervisedObserver
-    from swarm.apps.functions.observer import Observer
+        return SupervisedObserver(code, get_view(), get_in_place())
+    from swarm.apps.functions.pool_observer import PoolObserver
 
-    return Observer
+    return PoolObserver(code)
 
 
 def _create_view(directory: Path, layout: Layout, prefix: str) -> View:

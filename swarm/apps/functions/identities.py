@@ -65,6 +65,11 @@ def identify_listener(inode: str | None) -> str:
     return NOTHING if inode is None else f"{identify_machine()}:{inode}"
 
 
+def has_other_listener(identity: str, address: str) -> bool:
+    """Return whether a server listens at an address, and is not the one that another machine has identified there."""
+    return identify_listener(find_listener(address)) not in (NOTHING, identity)
+
+
 def find_listener(address: str) -> str | None:
     """Return the inode that listens at ``localhost:80``, ``localhost:80/udp``, ``/path`` or ``@name``, if any does."""
     if address.startswith("/"):

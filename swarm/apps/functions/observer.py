@@ -1,4 +1,4 @@
-"""The observer of ``swarm.Pool``'s calls, and of a drop-in's where the kernel cannot supervise them.
+"""The observer of calls that the kernel cannot supervise.
 
 Python's own functions are wrapped, so C libraries are not seen. Of subprocesses, only missing programs are. More rules
 would not change that, so add none: extend ``swarm.apps.functions.supervisor`` instead.
@@ -85,8 +85,10 @@ class Observer(Reporter):
         if self._view is not None:
             self._view.install_hooks()
         super().install()
-        if "lstat" in vars(globber := getattr(glob, "_StringGlobber", object)):  # Python 3.13 keeps the original there
-            globber.lstat = staticmethod(os.lstat)  # type: ignore[union-attr]
+        globber = getattr(glob, "_StringGlobber", object)
+        for name in ("lstat", "scandir"):  # Python 3.13 keeps the originals there
+            if getattr(globber, name, None) is getattr(posix, name):
+                setattr(globber, name, staticmethod(getattr(os, name)))
 
     @contextlib.contextmanager
     def watch_imports(self) -> Iterator[None]:
@@ -122,10 +124,13 @@ class Observer(Reporter):
             wrappers += self._network.install()
         if self._view is not None or self._in_place is not None:
             wrappers += self._wrap_for_drop_ins()
-        watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
-        watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
+        self._watch_globs()
         watch_method(subprocess.Popen, "__init__", self._note_command)
         return wrappers
+
+    def _watch_globs(self) -> None:
+        watch_method(Path, "glob", lambda path, pattern, **_: self._note_glob(None, pattern, root_dir=path))
+        watch_method(Path, "rglob", lambda path, pattern, **_: self._note_glob(None, f"**/{pattern}", root_dir=path))
 
     def _wrap_for_drop_ins(self) -> list[Wrapper]:
         wrappers: list[Wrapper] = [Announcer(one, self._note_directory) for one in (os.chmod, os.utime)]

@@ -102,7 +102,7 @@ class ProgramSearches:
     def note_missing(self, path: str) -> bool:
         """Note a path that this process has not found, and return whether it is the end of a failed search."""
         directory = path.rpartition("/")[0]
-        if directory == self._path[0]:
+        if directory in self._path[:1]:
             self._examine()
         if directory != self._entry:
             return False

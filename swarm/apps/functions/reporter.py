@@ -1,7 +1,8 @@
 """The report on what sent code has looked for on a worker, and what it has left there.
 
-This module has the observations that no system call shows, such as modules and variables. ``supervised`` adds the
-kernel's record of files, programs and connections. Where there is none, ``observer`` adds what Python's functions show.
+This module has the observations that no system call shows, such as modules and variables. ``supervised`` and
+``pool_observer`` add the kernel's record of files, programs and connections. Where there is none, ``observer`` adds
+what Python's functions show.
 """
 
 from __future__ import annotations
@@ -159,6 +160,10 @@ class Reporter(CallWatcher, abc.ABC):
     def lacks_variable(self) -> bool:
         """True if this process has looked for a withheld variable. It may have cached a default instead."""
         return not all(name in os.environ for name in list(self._missed))
+
+    def watch_function(self) -> AbstractContextManager[None]:
+        """Return a context in which a task's function is imported or called. A drop-in's runner has its own."""
+        return contextlib.nullcontext()
 
     def install(self) -> None:
         sys.meta_path.append(self)

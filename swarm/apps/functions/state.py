@@ -1,6 +1,6 @@
 """Stamps of the globals that a function reads, which show whether its program has changed them since their import.
 
-The name of such a stamp is ``MODULE:GLOBAL``.
+The name of such a stamp is ``MODULE:GLOBAL``. The changed settings of libraries have stamps too, as ``LIBRARY:OPTION``.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType, SimpleNamespace
 from typing import Any, Final
 
+from swarm.apps.functions.library_options import LIBRARY_NAMES, list_changed_options
 from swarm.apps.functions.source import walk_code
 from swarm.content.locations import name_module
 from swarm.content.recent_types import FROZEN_DICTS, LAZY_IMPORTS
@@ -67,6 +68,19 @@ def stamp_globals(directory: Path) -> dict[str, str]:
                 if name[:2] != "__" and type(value) not in LAZY_IMPORTS:  # the program may have resolved it
                     stamps[prefix + name] = stamp_value(value)
     return stamps
+
+
+def stamp_settings() -> dict[str, str]:
+    """Stamp the settings of libraries that differ from their defaults. Each thread has its own values of most."""
+    return {
+        f"{library}{SEPARATOR}{name}": stamp_value(value)
+        for library, options in list_changed_options().items()
+        for name, value in options.items()
+    }
+
+
+def is_setting(key: str) -> bool:
+    return key.partition(SEPARATOR)[0] in LIBRARY_NAMES
 
 
 def _list_names(code: CodeType) -> set[str]:

@@ -1,4 +1,4 @@
-"""The observer of a supervised process. It says whose work each thread does, and reports the supervisor's record."""
+"""The observer of a drop-in's calls in a supervised process. It reports the supervisor's record."""
 
 from __future__ import annotations
 
@@ -6,16 +6,12 @@ import contextlib
 import functools
 import gc
 import importlib.metadata
-import inspect
-import linecache
 import os
 import posix
 import stat
 import tempfile
 from collections.abc import Callable, Collection, Iterator
-from importlib.machinery import FileFinder, SourceFileLoader
 from pathlib import Path
-from types import ModuleType
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -27,23 +23,15 @@ from swarm.apps.functions.in_place import InPlace, refuse_import
 from swarm.apps.functions.reporter import Reporter, encode_observation, find_inquirer
 from swarm.apps.functions.supervisor.client import Supervisor
 from swarm.apps.functions.supervisor.memory import Role
+from swarm.apps.functions.supervisor.roles import assign_role, assign_roles
 from swarm.apps.functions.supervisor.server import CallRecord
 from swarm.apps.functions.supervisor.surroundings import Surroundings
 from swarm.apps.functions.threads import list_unjoined, wait_for_unjoined
 from swarm.apps.functions.view import View
-from swarm.apps.functions.wrappers import Announcer, Wrapper, get_package, hide_frame, is_library, iter_frames
+from swarm.apps.functions.wrappers import Announcer, Wrapper, get_package, iter_frames
 from swarm.content.environment import EARLIER_CALL, TEMPORARY_NAME, Clearance, EnvironmentReport, Kind, Supervision
 from swarm.content.file_uses import MEMBERS
 
-#: Python looks for modules and their source with these. It does without the script, which workers do not have.
-_CODE_SEARCHES: Final = (
-    (FileFinder, "find_spec"),
-    (SourceFileLoader, "set_data"),  # this caches bytecode
-    (importlib.metadata.FastPath, "search"),  # type: ignore[attr-defined]
-    (inspect, "getsourcefile"),
-    (linecache, "checkcache"),
-    (linecache, "updatecache"),
-)
 #: The kernel returns a whole status, so only Python knows whether a call depends on these.
 _STATUS_FIELDS: Final = ("st_ctime", "st_ctime_ns", "st_mode", "st_mtime", "st_mtime_ns")
 #: A worker's copy of a file has other values for these.
@@ -103,11 +91,8 @@ class SupervisedObserver(Reporter):
         if isinstance(self._view, FetchingView):
             self._view.attach(self._supervisor.call_mirror, self._surroundings.is_shared, self._supervisor.state)
             self._watch_blocks()
-        for owner, name in _CODE_SEARCHES:
-            self._assign_role(owner, name, lambda *_, **__: Role.WORKER)
-        self._assign_role(SourceFileLoader, "exec_module", self._find_importer_role)
-        self._assign_role(os.path, "realpath", _find_resolver_role)
-        self._assign_role(Path, "resolve", _find_resolver_role)
+        assign_roles(self._supervisor, self._surroundings.libraries, self._own_files)
+        assign_role(self._supervisor, importlib.metadata.FastPath, "search")  # type: ignore[attr-defined]
         if self._view is not None and self._view.layout.shared:
             os.register_at_fork(before=self._view.recorder.give_up)  # a fork's use of times is lost with it
         if self._in_place is not None or (self._view is not None and self._view.layout.shared):
@@ -256,30 +241,6 @@ class SupervisedObserver(Reporter):
     def _update_temporary(self) -> None:
         self._supervisor.set_temporary(os.fsdecode(posix.environ.get(b"TMPDIR") or b"/tmp"))
 
-    def _assign_role(self, owner: object, name: str, find_role: Callable[..., Role]) -> None:
-        """Give a thread a role while it runs a function, unless it is already doing the worker's own work."""
-        function = getattr(owner, name)
-
-        @functools.wraps(function)
-        def run_in_role(*args: Any, **kwargs: Any) -> Any:
-            earlier = self._supervisor.swap_role(Role.WORKER)
-            try:
-                if earlier != Role.WORKER:
-                    self._supervisor.swap_role(find_role(*args, **kwargs))
-                return function(*args, **kwargs)
-            except BaseException as exc:
-                hide_frame(exc)
-                raise
-            finally:
-                self._supervisor.swap_role(earlier)
-
-        setattr(owner, name, run_in_role)
-
-    def _find_importer_role(self, loader: SourceFileLoader, module: ModuleType) -> Role:
-        path = os.fsdecode(loader.path)
-        is_installed = is_library(path) or path.startswith(self._surroundings.libraries)
-        return Role.LIBRARY if is_installed and path not in self._own_files else Role.PROGRAM
-
     def _watch_blocks(self) -> None:
         field: Any = os.stat_result.st_blocks
 
@@ -401,11 +362,6 @@ def _iter_managed_temporary() -> Iterator[str]:
         is_directory = type(owner) is tempfile.TemporaryDirectory and getattr(owner, "_delete", True)
         if is_file or is_directory:
             yield os.fsdecode(getattr(owner, "name", ""))  # its creation may have failed
-
-
-def _find_resolver_role(_path: object = None, strict: bool = False, **_options: object) -> Role:
-    """Unless resolving a path is strict, its result is the same if that path is missing."""
-    return Role.PROGRAM if strict else Role.WORKER
 
 
 def _take_paths(inodes: set[int], operations: Collection[tuple[Operation, str]]) -> set[str]:

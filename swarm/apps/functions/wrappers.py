@@ -32,6 +32,7 @@ _OWN_MODULES: Final = (
     *(__name__, "swarm.apps.functions.guest", "swarm.apps.functions.in_place", "swarm.apps.functions.observer"),
     *("swarm.apps.functions.file_recorder", "swarm.apps.functions.sandbox_recorder"),
     *("swarm.apps.functions.reporter", "swarm.apps.functions.supervised"),
+    *("swarm.apps.functions.pool_observer", "swarm.apps.functions.supervisor.roles"),
     *("swarm.apps.programs.guest.hooks", "swarm.apps.programs.guest.local_recorder"),
 )
 #: What ``inspect`` reads from a built-in function or from one that is written in Python.

@@ -24,6 +24,7 @@ from swarm.apps.functions.code.installed import Provider
 from swarm.apps.functions.code.packing import Project, collect_project
 from swarm.apps.functions.code.usage import find_distribution
 from swarm.apps.functions.distributions import OWN_DISTRIBUTION, Distribution, list_installed, normalize_name
+from swarm.apps.functions.identities import LOOPBACK, NOTHING, has_file, has_other_listener
 from swarm.apps.functions.imports import find_spec, resolve_import
 from swarm.apps.functions.privacy.known import is_dotenv
 from swarm.apps.functions.privacy.listing import CLUTTER
@@ -51,11 +52,12 @@ _PATH_KINDS: Final[dict[str, Kind]] = {
     Kind.DESTINATION: Kind.DESTINATION,
     Kind.SPELLING: Kind.SPELLING,
 }
-_KINDS_WITHOUT_CODE: Final = (Kind.PATH, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE, Kind.WRITTEN)
+_HOST_KINDS: Final = (Kind.HOST_OUTPUT, Kind.LISTENER, Kind.NETWORK)
+_KINDS_WITHOUT_CODE: Final = (Kind.PATH, Kind.PROGRAM, Kind.READ_ONLY, Kind.VARIABLE, Kind.WRITTEN, *_HOST_KINDS)
 
 
 class Difference(NamedTuple):
-    """A module, path, program or variable that only the caller has, or a file that only the worker has."""
+    """A module, path, program, address or variable that only the caller has, or a file that only the worker has."""
 
     kind: Kind
     name: str
@@ -136,10 +138,25 @@ def _compare(kind: str, name: str, project: Project) -> Iterator[Difference]:
         yield from _find_program(name, project)
     elif kind in (Kind.ACCOUNT, Kind.FINALIZER):
         yield Difference(Kind(kind), name)
+    elif kind in _HOST_KINDS:
+        yield from _compare_host(kind, name)
     elif kind == Kind.VARIABLE:
         yield from _find_variables(name)
     elif kind in _PATH_KINDS and (path := next(_find_paths(kind, name, project), None)):
         yield Difference(_PATH_KINDS[kind], show_path(Path(path)))
+
+
+def _compare_host(kind: str, name: str) -> Iterator[Difference]:
+    """Yield a disk or an address that only one of the two machines can reach."""
+    identity, _, place = name.partition(" ")
+    if kind == Kind.NETWORK:
+        if not name.startswith(LOOPBACK) or has_other_listener(NOTHING, name):
+            yield Difference(Kind.NETWORK, name)
+    elif kind == Kind.LISTENER:
+        if has_other_listener(identity, place):
+            yield Difference(Kind.LISTENER, place)
+    elif not has_file(identity, place):
+        yield Difference(Kind.WRITTEN, place)
 
 
 def _is_written_in_place(kind: str, name: str, project: Project) -> bool:

@@ -16,6 +16,7 @@ from swarm.apps.functions.definitions import Definition, define_plain, get_defin
 from swarm.apps.functions.pool.futures import CallFuture
 from swarm.apps.functions.pool.log import POOL_LOG
 from swarm.apps.functions.pool.routes import Route
+from swarm.apps.functions.state import stamp_settings
 from swarm.client.results import Result
 from swarm.content.call_groups import join_arguments
 from swarm.content.call_values import InputFile
@@ -40,6 +41,8 @@ class Draft:
     definition: Definition
     route: Route
     arguments: Encoded
+    #: The stamps of the settings that the thread had when it first submitted the function.
+    settings: Mapping[str, str] | None = None
     initializer: Draft | None = None
     max_calls_per_child: int | None = None
     summary: str | None = None
@@ -124,7 +127,7 @@ class CallBuilder:
         self._next_number = 0
         self._files: Final[set[InputFile]] = set()
         #: By the identity of a function, which its definition keeps alive.
-        self._known: Final[dict[int, tuple[Definition, Route]]] = {}
+        self._known: Final[dict[int, tuple[Definition, Route, Mapping[str, str]]]] = {}
         self._has_reported_unread = False
 
     def add_file(self, file: InputFile) -> InputFile:
@@ -142,13 +145,13 @@ class CallBuilder:
         function, args, kwargs = unwrap_call(function, args, kwargs)
         if id(function) not in self._known:
             definition = _define(function)
-            self._known[id(function)] = definition, self._open_route(definition)
-        definition, route = self._known[id(function)]
+            self._known[id(function)] = definition, self._open_route(definition), stamp_settings()
+        definition, route, settings = self._known[id(function)]
         arguments = route.encode_arguments(args, kwargs)
         for file in arguments.inputs:
             if file not in self._files:
                 raise UnsupportedValue(f"{file.name} was uploaded to another pool", hint="call this pool's put()")
-        return Draft(definition=definition, route=route, arguments=arguments)
+        return Draft(definition=definition, route=route, arguments=arguments, settings=settings)
 
     def check_comparable(self, definition: Definition) -> None:
         """Raise ``ConfigurationError`` if the job has spot checks, which a function would fail."""

@@ -54,6 +54,11 @@ _TEXTS: Final = {
         "registered finalizers, which workers do not run",
         "Let each call save or return its own results.",
     ),
+    Kind.NETWORK: (
+        "could not connect to these, because its sandbox has no network",
+        "Download first, and pass the data. Or use an address that workers with --grant network can reach.",
+    ),
+    Kind.LISTENER: ("connected to servers that only this machine has", "Use an address that workers can reach."),
     Kind.VARIABLE: ("read environment variables that are not sent", "Pass the variables' values as arguments."),
     Kind.WRITTEN: ("wrote files that stay on its worker", "Return swarm.File(path), or delete the file in the call."),
 }
@@ -99,6 +104,9 @@ class Notices:
         """Warn if a worker has another version of Python, or has left out observations."""
         if report.is_partial:
             self.add_partial(function)
+        for kind, cause in report.observations:
+            if kind == Kind.UNOBSERVED:
+                self.add(f"{function}() could not be observed completely: {escape_line(cause)}")
         if report.python == OWN_PYTHON:
             return
         lines = [f"Results may differ: a worker uses Python {report.python}, but this program has {OWN_PYTHON}."]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -14,6 +14,7 @@ import msgspec
 
 from swarm.apps.functions.definitions import Definition
 from swarm.apps.functions.imports import locate_script
+from swarm.apps.functions.library_options import LIBRARY_NAMES, list_used
 from swarm.apps.functions.pool.calls import Draft, PendingCall
 from swarm.apps.functions.pool.gaps import build_difference_error
 from swarm.apps.functions.pool.log import POOL_LOG
@@ -22,10 +23,11 @@ from swarm.apps.functions.pool.routes import InstalledRoute, Route, format_worke
 from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.search import search_data
 from swarm.apps.functions.stamps import Stamps, list_stamps
-from swarm.apps.functions.state import list_globals, stamp_value
+from swarm.apps.functions.state import SEPARATOR, list_globals, stamp_value
 from swarm.apps.functions.zones import read_zone
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.results import Result, split_group
+from swarm.content.call_reports import decode_report
 from swarm.content.calls import CODE_KIND, MAX_INLINE_STAMPS_BYTES, SentCode, name_kind
 from swarm.content.environment import OWN_PYTHON, PYTHON_LABEL_PREFIX, PYTHONS
 from swarm.content.locations import Location
@@ -36,6 +38,7 @@ from swarm.system.text import shell
 from swarm.wire import MAX_REQUIRED_LABELS
 
 if TYPE_CHECKING:
+    from swarm.apps.functions.code.packing import Project
     from swarm.apps.functions.pool.bundles import Bundle
     from swarm.client.client import Client
 
@@ -88,8 +91,10 @@ class SentRoute(Route):
         # A dotenv file matters only through its variables, which are compared one by one.
         return build_difference_error(self.name, (one for one in differences if not one.is_dotenv))
 
-    def _describe_stamps(self, _result: Result) -> tuple[str, str]:
+    def _describe_stamps(self, result: Result) -> tuple[str, str]:
         cause = f"Workers import your modules again, so {self.name}() would see other values of:"
+        if any(name.partition(".")[0] in LIBRARY_NAMES for name in decode_report(result.report).differences):
+            return "Set these at the top level of the module, or in Pool(initializer=...).", cause
         return "Pass the values of these globals as arguments.", cause
 
 
@@ -178,7 +183,7 @@ class Router:
             return None
         if accepting >= offering:
             try:
-                return self._send_code(definitions)
+                return self._send_code(definitions, draft.settings or {})
             except ConfigurationError as exc:
                 if not offering:
                     raise
@@ -217,7 +222,7 @@ class Router:
         sent = self._client.upload_input(self._job, data) if len(data) > MAX_INLINE_STAMPS_BYTES else stamps or None
         return [attrs.evolve(routes[0], stamps=sent), *routes[1:]]
 
-    def _send_code(self, definitions: Sequence[Definition]) -> list[Route]:
+    def _send_code(self, definitions: Sequence[Definition], settings: Mapping[str, str]) -> list[Route]:
         from swarm.apps.functions.code.packing import collect_project  # other pools need none of their imports
         from swarm.apps.functions.pool.bundles import Bundle
 
@@ -233,7 +238,9 @@ class Router:
             SentRoute.for_function(one, code=_describe_code(one, bundle.ref, python), bundle=bundle, labels=labels)
             for one in definitions
         ]
-        return self._add_stamps(routes, _stamp_globals(definitions, project.modules))
+        return self._add_stamps(
+            routes, _stamp_globals(definitions, project.modules) | _select_settings(settings, project)
+        )
 
 
 def _check_command_line(argv: Sequence[str]) -> None:
@@ -254,6 +261,15 @@ def _stamp_globals(definitions: Sequence[Definition], modules: Container[str]) -
     skipped = {key for initializer in initializers for key in list_globals(initializer.function, modules)}
     values = list_globals(first.function, modules)
     return {key: stamp_value(value) for key, value in values.items() if key not in skipped}
+
+
+def _select_settings(settings: Mapping[str, str], project: Project) -> Stamps:
+    """Keep the settings of the libraries that the code imports. Any argument may be a ``Decimal``."""
+    if not settings:
+        return {}
+    packages = {file.partition("/")[0] for one in project.imported for file in one.list_files()}
+    used = {"decimal", *list_used(LIBRARY_NAMES - {"decimal"}, packages)}
+    return {key: stamp for key, stamp in settings.items() if key.partition(SEPARATOR)[0] in used}
 
 
 def _describe_code(definition: Definition, bundle: ContentRef, python: str) -> SentCode:

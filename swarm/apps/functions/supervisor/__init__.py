@@ -1,4 +1,4 @@
-"""The supervisor, which records what a drop-in's calls open, test, list, change, run and connect to.
+"""The supervisor, which records what sent code opens, tests, lists, changes, runs and connects to.
 
 A worker's process forks the supervisor, lets it attach with ``ptrace``, and installs a seccomp filter. From then on,
 the process and all its descendants pause at each system call that takes a path or an address. The supervisor reads the
@@ -9,7 +9,8 @@ Seccomp's user notifications cost about the same, but a signal can interrupt the
 ``EINTR``, which programs take for a missing file. No signal interrupts a traced thread's pause.
 
 Only the caller knows whether it has what a call has missed. The record therefore has *findings*, which the caller
-judges. Without isolation, a call is stopped before its first lasting effect unless the caller has cleared all of them.
+judges. Without isolation, a drop-in's call is stopped before its first lasting effect unless the caller has cleared
+all of them.
 
 This is no security boundary: it runs inside the sandbox, and a thread can change an argument after it was read.
 

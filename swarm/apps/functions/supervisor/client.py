@@ -98,6 +98,14 @@ class Supervisor:
     def set_temporary(self, directory: str) -> None:
         _send("set_temporary", directory)
 
+    def ignore_listing(self, directory: str) -> None:
+        """Keep the listings of a directory out of the task's record, unless a program other than Python makes them."""
+        _send("ignore_listing", directory)
+
+    def ignore_module_searches(self, directory: str) -> None:
+        """Keep the listings of a directory by further Pythons out of all records. They have it on ``sys.path``."""
+        _send("ignore_module_searches", directory)
+
     def begin_call(self) -> None:
         """Raise ``CallStopped`` if the call must not even start."""
         if self.state.has_handles:

@@ -38,6 +38,7 @@ class State(ctypes.Structure):
         has_written: A process that fetches files has changed some path. Until then, calls leave nothing to find.
         is_undoing: The view is recording or undoing changes, so its files must not be updated.
         has_forked: The running call has started a thread or a process.
+        has_events: A system call has been recorded since the process last reset this.
     """
 
     _fields_ = (
@@ -49,6 +50,7 @@ class State(ctypes.Structure):
         ("has_written", ctypes.c_bool),
         ("is_undoing", ctypes.c_bool),
         ("has_forked", ctypes.c_bool),
+        ("has_events", ctypes.c_bool),
     )
 
 

@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from swarm.apps.functions.file_events import READING, WRITING_FLAGS, Operation, decode_flags
+from swarm.apps.functions.programs import PYTHON
 from swarm.apps.functions.supervisor.commands import Commands
 from swarm.apps.functions.supervisor.disks import Disks
 from swarm.apps.functions.supervisor.fetches import Fetches
@@ -78,6 +79,8 @@ class Server:
         self._disks: Final = Disks(self._record.add_fault, self._originals)
         self._jobs: Final = Jobs(pid, self._sockets.own)
         self._has_killed = False
+        self._ignored_listings: Final[set[str]] = set()
+        self._module_directory: str | None = None
         self._returns_files: Final = surroundings.view is not None and bool(surroundings.view.layout.shared)
         if self._returns_files:
             self._tracer.on_fork = self._note_fork
@@ -102,6 +105,13 @@ class Server:
 
     def set_temporary(self, directory: str) -> None:
         self._surroundings.temporary = os.path.realpath(directory)
+
+    def ignore_listing(self, directory: str) -> None:
+        self._ignored_listings.add(self._resolve(directory, follows_link=True))
+        self._memory.state.has_events = True  # the task must be ended
+
+    def ignore_module_searches(self, directory: str) -> None:
+        self._module_directory = os.path.realpath(directory)
 
     def check_handles(self) -> None:
         self._record.check_handles([self._pid, *self._list_descendants()])
@@ -152,6 +162,7 @@ class Server:
         findings, supervision = self._record.take()
         self._commands.end_task()
         self._sockets.end_task()
+        self._ignored_listings.clear()
         return findings + self._files.end_task(), supervision
 
     def _check_unfinished(self) -> None:
@@ -200,6 +211,7 @@ class Server:
         if self._surroundings.is_fetching and call.operands and call not in WRITES:
             self._fetch(stop, call, role)
         if role != Role.WORKER:
+            self._memory.state.has_events = True
             self._note(stop, is_library=self._is_library(stop.thread, role))
 
     def _fetch(self, stop: Stop, call: SystemCall, role: int) -> None:
@@ -265,12 +277,20 @@ class Server:
             return
         path = self._resolve(path, follows_link=not (operation in _RELINKING or name.startswith("rename")))
         is_command = not is_library and self._is_descendant(stop.thread)
+        if operation is Operation.LIST and self._is_ignored_listing(stop.thread, path):
+            return
         self._files.note_bytecode(operation, path, may_be_import=is_command or is_library)
         events = _list_events(stop, name, operand, path, is_library=is_library)
         self._note_copy(stop, name, events[0], is_command=is_command)
         for event in events:
             if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
                 self._files.note(event)
+
+    def _is_ignored_listing(self, thread: int, path: str) -> bool:
+        if not self._is_descendant(thread):
+            return path in self._ignored_listings
+        is_ignored = path in self._ignored_listings or path == self._module_directory
+        return is_ignored and PYTHON.fullmatch(os.path.basename(os.readlink(f"/proc/{thread}/exe"))) is not None
 
     def _note_copy(self, stop: Stop, name: str, event: Event, *, is_command: bool) -> None:
         """Note what matters only if the process has copies of the caller's files."""

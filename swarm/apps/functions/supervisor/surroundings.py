@@ -7,6 +7,7 @@ import functools
 import os
 import re
 import sys
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -61,14 +62,14 @@ class Copies(Protocol):
 
 
 class Surroundings:
-    """The paths of a worker's process. See ``Reporter`` for the arguments.
+    """The paths of a worker's process. See ``Reporter`` for the arguments, apart from the ``ignored`` directories.
 
     Attributes:
         temporary: The directory of ``tempfile``, which may change between tasks.
         libraries: The prefixes of the paths of Python's modules.
     """
 
-    def __init__(self, code: Path, view: Copies | None, in_place: InPlace | None) -> None:
+    def __init__(self, code: Path, view: Copies | None, in_place: InPlace | None, ignored: Iterable[str] = ()) -> None:
         self.view: Final = view
         self.in_place: Final = in_place
         self.is_sandbox: Final = str(code.parent) in RESERVED_PATHS
@@ -83,7 +84,7 @@ class Surroundings:
         self._directory: Final = os.getcwd()
         self.prefix: Final = view.prefix if view else ""
         self._mounts: Final = read_mounts().keys() - {"/", *_TEMPORARY_DIRECTORIES, "/dev", self.bundle}
-        self._software: Final = list(map(os.path.realpath, self._list_software()))
+        self._software: Final = list(map(os.path.realpath, (*self._list_software(), *ignored)))
 
     def locate(self, path: str) -> Zone:
         """Return the zone of a path that has no links."""

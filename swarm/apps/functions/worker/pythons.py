@@ -22,13 +22,13 @@ from swarm.content.environment import OWN_PYTHON, PYTHONS
 _DESCRIBE: Final = """import json, os, platform, sys
 print(json.dumps([*map(os.path.realpath, (sys._base_executable, sys.base_prefix)), platform.python_version()]))"""
 _LIST_TIMEOUT_S: Final = 30.0
-#: A program that imports the modules of a child, including both observers. The second needs Linux and ctypes.
+#: A program that imports the modules of a child, including its observers. A supervisor needs Linux and ctypes.
 IMPORT_RUNTIME: Final = """import contextlib, gc, sys
 gc.disable()
 import swarm.apps.functions.child, swarm.apps.programs.guest.runner, swarm.apps.functions.observer
 if sys.platform == "linux":
     with contextlib.suppress(ImportError):
-        import swarm.apps.functions.supervised
+        import swarm.apps.functions.pool_observer, swarm.apps.functions.supervised
 gc.freeze()"""
 #: The files that it compiles last. The worker itself imports neither.
 _OBSERVER_FILES: Final = ("apps/functions/observer.py", "apps/functions/supervised.py")

@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
+from swarm.apps.functions import library_options
 from swarm.apps.functions.privacy.source import describe_function
 from swarm.apps.programs import reasons
-from swarm.apps.programs.encoding import library_options
 from swarm.apps.programs.encoding.definitions import Reduced
 from swarm.apps.programs.encoding.pickling import MAIN, is_definition, pickle_alone
 from swarm.apps.programs.guest.batches import CHANGED_GLOBALS

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
+from swarm.apps.functions.library_options import read_functions
 from swarm.apps.programs import reasons
-from swarm.apps.programs.encoding.library_options import read_functions
 from swarm.apps.programs.encoding.loggers import describe_logging
 from swarm.apps.programs.encoding.pickling import MAIN, Pickler
 from swarm.apps.programs.encoding.settings import read_settings

@@ -15,10 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, cast
 
+from swarm.apps.functions import library_options
 from swarm.apps.functions.privacy.source import describe_strings
 from swarm.apps.functions.privacy.variables import list_words
 from swarm.apps.programs import reasons
-from swarm.apps.programs.encoding import library_options
 from swarm.apps.programs.encoding.pickling import (
     MAIN,
     is_harmless,

@@ -23,7 +23,7 @@ from swarm.apps.functions.identities import (
     find_listener,
     has_disk,
     has_file,
-    identify_listener,
+    has_other_listener,
     stamp_content,
 )
 from swarm.apps.functions.pool.bundles import Bundle, read_environment
@@ -208,7 +208,7 @@ def _judge_copied(name: str) -> Obstacle | None:
 
 
 def _judge_listener(identity: str, address: str) -> Obstacle | None:
-    if identify_listener(find_listener(address)) in (NOTHING, identity):
+    if not has_other_listener(identity, address):
         return None
     return reasons.LOCAL_SERVER.about(escape_line(address))
 

@@ -1,7 +1,7 @@
-"""The name that stored tasks have for ``swarm.apps.programs.encoding.library_options``."""
+"""The name that stored tasks have for ``swarm.apps.functions.library_options``."""
 
 import sys
 
-from swarm.apps.programs.encoding import library_options
+from swarm.apps.functions import library_options
 
 sys.modules[__name__] = library_options

@@ -11,7 +11,8 @@ from swarm.content.dropin_format import FUNCTIONS
 
 PICKLER = """
 import sys
-from swarm.apps.programs.encoding import library_options, pickling
+from swarm.apps.functions import library_options
+from swarm.apps.programs.encoding import pickling
 
 sys.stdout.buffer.write(pickling.dumps(library_options.apply_options))
 """

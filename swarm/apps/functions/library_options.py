@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import decimal
 import importlib
 import sys
 import warnings
@@ -13,11 +14,29 @@ from swarm.content.dropin_format import pin
 
 #: With these actions, NumPy passes an error to the program's handler.
 _HANDLED: Final = ("call", "log")
+#: These options change only what is displayed, what is warned of, or how fast a result is computed.
+_HARMLESS: Final = (
+    *("display", "print_changed_only", "styler.", "mode.chained_assignment", "mode.performance_warnings"),
+    *("compute.", "mode.max_threads", "pairwise_dist_chunk_size", "working_memory"),
+)
+_MPMATH_BITS: Final = 53
+#: ``decimal.DefaultContext`` can be changed too.
+_DECIMAL_DEFAULTS: Final = {
+    "prec": 28,
+    "rounding": decimal.ROUND_HALF_EVEN,
+    "Emin": -999_999,
+    "Emax": 999_999,
+    "capitals": 1,
+    "clamp": 0,
+    "traps": ["DivisionByZero", "InvalidOperation", "Overflow"],
+}
 
 
 class _Library(NamedTuple):
     read: Callable[[Any], Any]
     write: Callable[[Any, Any], object]
+    #: Gets the library, and returns the options that do not have their defaults.
+    list_changed: Callable[[Any], Mapping[str, object]]
     #: The packages through which a call can use it without naming it.
     users: tuple[str, ...] = ()
 
@@ -57,12 +76,43 @@ def _write_pandas(pandas: Any, options: Mapping[str, object]) -> None:
         pandas.set_option(name, value)
 
 
+def _list_raising(numpy: Any) -> dict[str, object]:
+    return {name: action for name, action in numpy.geterr().items() if action == "raise"}
+
+
+def _subtract(options: Mapping[str, object], defaults: Mapping[str, object]) -> dict[str, object]:
+    return {name: value for name, value in options.items() if value != defaults.get(name)}
+
+
 _LIBRARIES: Final = {
-    "mpmath": _Library(lambda mpmath: mpmath.mp.prec, lambda mpmath, bits: setattr(mpmath.mp, "prec", bits)),
-    "numpy": _Library(_read_numpy, _write_numpy, users=("pandas", "scipy", "sklearn")),
-    "pandas": _Library(_read_pandas, _write_pandas),
-    "sklearn": _Library(lambda sklearn: sklearn.get_config(), lambda sklearn, options: sklearn.set_config(**options)),
+    "mpmath": _Library(
+        lambda mpmath: mpmath.mp.prec,
+        lambda mpmath, bits: setattr(mpmath.mp, "prec", bits),
+        lambda mpmath: _subtract({"prec": mpmath.mp.prec}, {"prec": _MPMATH_BITS}),
+    ),
+    "numpy": _Library(_read_numpy, _write_numpy, _list_raising, users=("pandas", "scipy", "sklearn")),
+    "pandas": _Library(_read_pandas, _write_pandas, _list_changed),
+    "sklearn": _Library(
+        lambda sklearn: sklearn.get_config(),
+        lambda sklearn, options: sklearn.set_config(**options),
+        lambda sklearn: _subtract(sklearn.get_config(), sklearn._config._global_config),
+    ),
 }
+#: The keys that ``list_changed_options`` can return.
+LIBRARY_NAMES: Final = frozenset({"decimal", *_LIBRARIES})
+
+
+def list_changed_options() -> dict[str, dict[str, object]]:
+    """Return the options that this thread has changed and that can change a value, by library and name."""
+    context = decimal.getcontext()
+    values = {name: getattr(context, name) for name in _DECIMAL_DEFAULTS}
+    values["traps"] = sorted(signal.__name__ for signal, is_set in context.traps.items() if is_set)
+    found = {"decimal": _subtract(values, _DECIMAL_DEFAULTS)}
+    for name, library in _LIBRARIES.items():
+        with contextlib.suppress(AttributeError, KeyError):  # it has not been imported, or is an unknown version
+            changed = library.list_changed(sys.modules[name])
+            found[name] = {option: value for option, value in changed.items() if not option.startswith(_HARMLESS)}
+    return found
 
 
 def read_options() -> dict[str, object]:
