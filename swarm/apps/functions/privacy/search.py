@@ -42,6 +42,9 @@ _FURTHER_FORMATS: Final = (
 #: An unbounded repetition would take quadratic time.
 _BOUNDED_FORMATS: Final = [one.replace(",}", ",200}+") for one in TOKEN_FORMATS]
 _TOKEN: Final = compile_lazily("|".join([*_BOUNDED_FORMATS, *_FURTHER_FORMATS]).encode())
+#: Base64 in either alphabet, which may be wrapped. A token is not data unless this much of that is on each side.
+_BASE64: Final = compile_lazily(rb"(?:[\w+/-]{60,}+\r?\n?)++")
+_BASE64_MARGIN_BYTES: Final = 100
 _CURL_LOGIN: Final = compile_lazily(rb"""curl [^\n]{0,200}?(?<= )(?:-u ?|--user )["']?([\w.@-]+):([^\s"'$]{6,200})""")
 _URL_CREDENTIALS: Final = compile_lazily(rb"://([\w.%+-]*)(?::([!-.0-~]{1,200}))?@[\w\[]")
 #: The end of a name, and its value: in quotes, up to the end of a line or a parameter, in SQL, in an element of XML, or
@@ -96,7 +99,7 @@ def _search_formats(data: bytes) -> Iterator[str]:
         chunk = data[start : start + _CHUNK_BYTES + _OVERLAP_BYTES]
         if len(chunk) > _OVERLAP_BYTES and _LONG_RUN not in chunk.translate(_TOKEN_CHARACTERS):
             continue
-        if any(map(_is_token, _TOKEN.finditer(chunk))):
+        if any(map(_is_token, _TOKEN.finditer(data, start, start + len(chunk)))):
             yield "an access token"
         if any(map(_has_password, _URL_CREDENTIALS.finditer(chunk))):
             yield "a URL with a password"
@@ -108,6 +111,8 @@ def _is_token(match: re.Match[bytes]) -> bool:
     before = match.string[max(0, match.start() - 2) : match.start()]
     if len(before) == 2 and before.isalnum():  # in a pickle, one character before a string is its length
         return False
+    if _is_within_base64(match):
+        return False
     rest = re.match(rb"[\w.~+/-]*", match.string[match.end() : match.end() + _OVERLAP_BYTES])
     assert rest is not None  # noqa: S101 -- it may be empty
     text = (match[0] + rest[0]).decode("latin-1")
@@ -115,6 +120,12 @@ def _is_token(match: re.Match[bytes]) -> bool:
         return not rest[0][:1].isalnum()
     value = text.rpartition(" ")[2].rstrip(".")
     return not (text.startswith("BEGIN") or is_word(value) or is_placeholder(value)) or is_random(value)
+
+
+def _is_within_base64(match: re.Match[bytes]) -> bool:
+    """Return whether a match is a part of encoded data. Some megabytes of that have ``AIza`` or ``sk-`` by chance."""
+    runs = _BASE64.finditer(match.string, max(0, match.start() - _OVERLAP_BYTES), match.end() + _OVERLAP_BYTES)
+    return any(min(match.start() - run.start(), run.end() - match.end()) >= _BASE64_MARGIN_BYTES for run in runs)
 
 
 def _has_password(match: re.Match[bytes]) -> bool:

@@ -1,6 +1,7 @@
 """The recognition of secrets in text and in pickles, and its silence about ordinary data."""
 
 import argparse
+import base64
 import functools
 import json
 import pickle
@@ -87,6 +88,14 @@ def test_a_token_is_found_anywhere_in_a_large_pickle():
 )
 def test_ordinary_text_has_no_secret(text):
     assert list(search_data(text.encode(), {})) == []
+
+
+@pytest.mark.parametrize("encode", [base64.b64encode, base64.encodebytes, base64.urlsafe_b64encode])
+def test_a_match_within_base64_is_no_secret_but_a_token_beside_it_is(encode):
+    token = b"AIza" + RANDOM.encode()
+    noise = random.Random(0).randbytes(570)
+    assert not any(search_data(encode(noise + base64.b64decode(b"AAA/" + token) + noise), {}))
+    assert any(search_data(b"\n".join([encode(noise).strip(), token, encode(noise)]), {}))
 
 
 def test_a_list_of_names_has_no_secret():
