@@ -74,6 +74,7 @@ RENEWAL_TIMEOUT_S: Final = 60.0
 _LINUX_WITH_OWN_COUNTS: Final = (5, 14)
 #: In less time, calls cannot use up the other half of a sandbox's threads or scratch space.
 _COUNT_INTERVAL_S: Final = 0.01
+_USER: Final = "swarm"
 _SCRATCH_NAME: Final = "scratch"
 #: Most libraries look for optional packages. A pool adds those that it has, so they dedicate no process.
 _PACKAGE_KINDS: Final = (Kind.METADATA, Kind.MODULE, Kind.PLUGINS)
@@ -217,8 +218,7 @@ class SandboxedProcess(GuestProcess):
         is_on_disk: bool = False,
     ) -> None:
         if is_on_disk:
-            layers = Layers({}, directory / _SCRATCH_NAME, is_on_disk=True)
-            layers.mount_point.mkdir()
+            layers = _create_empty_root(directory / _SCRATCH_NAME)
         self._pid_seed: Final = pid_seed
         self._sandbox: Final = sandbox
         self._layers: Final = layers
@@ -375,7 +375,7 @@ def _list_variables(environment: Environment, python: PurePath, scratch: PurePat
         **{variable: str(scratch / name) for variable, name in OWN_DIRECTORIES.items()},
         "PATH": ":".join((str(python.parent), *SYSTEM_PATH)),
         "LANG": DEFAULT_LOCALE,
-        "USER": "swarm",
+        "USER": _USER,
     }
 
 
@@ -431,6 +431,15 @@ def create_layers(directory: Path, layout: Layout, snapshot: Path | None) -> Lay
     if snapshot is not None:
         lower[SNAPSHOT_LAYER] = snapshot
     return Layers(lower, mount_point, claimed, is_on_disk=bool(layout.offered))
+
+
+def _create_empty_root(directory: Path) -> Layers:
+    """Create a root directory on disk. It names its user for programs such as whoami and gpg, but not as the owner."""
+    (directory / "etc").mkdir(parents=True)
+    home = SCRATCH[0] / OWN_DIRECTORIES["HOME"]
+    (directory / "etc/passwd").write_text(f"{_USER}:x:{os.getuid()}:{os.getgid()}::{home}:/bin/sh\n")
+    (directory / "etc/group").write_text(f"{_USER}:x:{os.getgid()}:\n")
+    return Layers({}, directory, is_on_disk=True)
 
 
 def link_layers(layers: Layers) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import os
 import re
@@ -16,6 +17,7 @@ from typing import Final
 import attrs
 
 from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_runtime
+from swarm.apps.functions.worker.system_settings import find_private, list_settings
 from swarm.content.environment import TEMPORARY_NAME
 from swarm.content.layout import CODE_LAYER, SNAPSHOT_LAYER, UPPER_LAYER, find_root
 from swarm.errors import ConfigurationError
@@ -41,6 +43,7 @@ RESERVED: Final = (FILES, ENVIRONMENT, RUNTIME, *SCRATCH, PurePosixPath("/proc")
 _SYSTEM_PATHS: Final = (
     *("/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/nix/store", "/sys/devices/system/cpu"),
     *("/etc/alternatives", "/etc/fonts", "/etc/ld.so.cache", "/etc/localtime", "/etc/mime.types"),
+    *("/var/cache/fontconfig", "/var/lib/aspell", "/var/lib/ghostscript", "/var/lib/libreoffice", "/var/lib/texmf"),
 )
 #: Below an interpreter's prefix, which may be the owner's home directory. The last ones are conda's.
 _PREFIX_PATHS: Final = ("lib", "lib64", "share/zoneinfo", "ssl/cacert.pem", "ssl/cert.pem")
@@ -151,7 +154,7 @@ class Sandbox:
         return self if done.returncode else sandbox
 
     def _try(self, program: str, layers: Layers | None = None) -> subprocess.CompletedProcess[bytes]:
-        command = self.build_command(BASE_PYTHON, list_runtime(), layers=layers)
+        command = self.build_command(BASE_PYTHON, list_runtime(), layers=layers, has_settings=False)
         command += [BASE_PYTHON.executable, "-I", "-S", "-c", program]
         variables = list_loader_variables()
         return subprocess.run(command, env=variables, capture_output=True, timeout=_CHECK_TIMEOUT_S, check=False)
@@ -166,6 +169,7 @@ class Sandbox:
         installed: Sequence[tuple[Path, PurePosixPath]] = (),
         pid_seed: int = 0,
         checkpoint: str | None = None,
+        has_settings: bool = True,
     ) -> list[str]:
         """Return the arguments that precede a command.
 
@@ -177,11 +181,14 @@ class Sandbox:
             installed: The caller's directories, which may have links. They hide the worker's own.
             pid_seed: Sandboxes with different seeds get different process IDs.
             checkpoint: The directory to mount at ``CHECKPOINT``.
+            has_settings: It gets ``system_settings``, whose first search for secrets would delay a worker's start.
         """
         command = [*_LAUNCHER, str(pid_seed), *self._mount_root(layers), *_ISOLATION, *self._mount_scratch(SCRATCH[1])]
         for name in OWN_DIRECTORIES.values():
             command += ["--dir", str(SCRATCH[0] / name)]
         claimed = [*(layers.claimed if layers else ()), *(str(target) for _, target in installed)]
+        for path in list_settings() if has_settings else ():
+            command += self._mount_shared(path, [*claimed, *find_private(path)])
         for path in self._list_mount_points(python, claimed):
             command += self._mount_shared(path, claimed)
         for source in runtime:
@@ -267,6 +274,14 @@ class Sandbox:
             yield from _CA_BUNDLES
         for grant in self.grants:
             yield from {NETWORK: _NETWORK_PATHS, GPU: ("/sys",)}.get(grant, (grant,))
+
+
+def create_gpu_devices() -> None:
+    """Initialize CUDA once. After a reboot, a setuid helper creates its devices, and that cannot run in a sandbox."""
+    if not os.path.exists("/dev/nvidia-uvm"):
+        command = [BASE_PYTHON.executable, "-I", "-S", "-c", "import ctypes; ctypes.CDLL('libcuda.so.1').cuInit(0)"]
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            subprocess.run(command, capture_output=True, timeout=_CHECK_TIMEOUT_S, check=False)
 
 
 def can_supervise_without_sandbox() -> bool:

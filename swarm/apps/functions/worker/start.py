@@ -16,7 +16,7 @@ from swarm.apps.functions.messages import Privacy
 from swarm.apps.functions.watch import Limits
 from swarm.apps.functions.worker.copies import compute_max_copy_bytes
 from swarm.apps.functions.worker.pythons import cache_runtime
-from swarm.apps.functions.worker.sandbox import GPU, NETWORK, RESERVED, Sandbox
+from swarm.apps.functions.worker.sandbox import GPU, NETWORK, RESERVED, Sandbox, create_gpu_devices
 from swarm.content.calls import CODE_KIND, LOCAL_KIND
 from swarm.content.environment import GPU_VARIABLE
 from swarm.errors import ConfigurationError
@@ -109,6 +109,8 @@ def _open_sandbox(settings: WorkerSettings, limits: Limits) -> Sandbox | None:
         data=settings.data.expanduser().resolve(),
         scratch_bytes=(limits.memory_bytes or 0) // 2,
     )
+    if GPU in sandbox.grants:
+        create_gpu_devices()
     cache_runtime()
     if settings.agent is None:
         return sandbox.check().add_overlay()

@@ -5,8 +5,10 @@ import sys
 
 import pytest
 
+from harness.package_index import write_files
 from swarm.apps.functions.worker.pythons import BASE_PYTHON
 from swarm.apps.functions.worker.sandbox import Sandbox, choose_bubblewrap
+from swarm.apps.functions.worker.system_settings import find_private, list_settings
 from swarm.system.process import apparmor
 
 
@@ -71,3 +73,12 @@ def test_granted_link_within_another_shared_directory_works(tmp_path, grant):
     sandbox = Sandbox(grants=(str(tmp_path / "usr"), str(tmp_path / grant)))
     script = ["/bin/sh", "-c", 'cat "$0/version" && test ! -e "$1"', tmp_path / grant, tmp_path / "opt/secret"]
     assert subprocess.check_output([*sandbox.build_command(BASE_PYTHON, ()), *script]) == b"13"
+
+
+def test_settings_are_shared_without_their_private_files(tmp_path):
+    token = "GITHUB_PAT=ghp_" + "q8Zr2LmX0vT5nB7kD3wY9cF1hJ6sA4eG2pUo"
+    write_files(tmp_path, {"R/Renviron": "R_PAPERSIZE=a4", "R/Renviron.site": token, "R/own/file": "", "pip.conf": ""})
+    (tmp_path / "R/own").chmod(0o750)
+
+    assert list_settings(str(tmp_path)) == [f"{tmp_path}/R"]
+    assert sorted(find_private(f"{tmp_path}/R")) == [f"{tmp_path}/R/Renviron.site", f"{tmp_path}/R/own"]
