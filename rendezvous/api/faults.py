@@ -8,7 +8,8 @@ from rendezvous.api.operator.workers import id_of
 from rendezvous.api.resources import ApiServer
 from rendezvous.ledger.models.admin_ops import QuarantineView
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.policy.faults import is_scope
+from rendezvous.ledger.policy.faults import MAX_UNPROVEN_WAIT_S, is_scope
+from swarm.content.calls import COMMAND_FUNCTION
 from swarm.errors import SwarmError
 from swarm.model import JobId
 from swarm.stored_text import split_traceback
@@ -32,7 +33,7 @@ async def find_retries(server: ApiServer, job: JobId) -> tuple[Stall, ...]:
         Stall(
             code=CALL_RETRIED,
             message=to_line(f"a call failed on worker {_name(server, worker)}: {split_traceback(error)[0]}"),
-            hint=to_line(f"{function}() will be retried on another worker"),
+            hint=_describe_retry(function),
         )
         for function, (worker, error) in retries.items()
     )
@@ -54,6 +55,13 @@ async def update_fault_alerts(server: ApiServer) -> None:
     server.alerts.end_all_except(FUNCTION_FAILS, faults)
     for worker, fault in faults.items():
         server.alerts.begin(FUNCTION_FAILS, fault.message, hint=fault.hint, subject=worker)
+
+
+def _describe_retry(function: str) -> str:
+    if function == COMMAND_FUNCTION:
+        minutes = MAX_UNPROVEN_WAIT_S / 60
+        return f"It will be retried on another worker. If other jobs hold those, it waits up to {minutes:.0f} minutes"
+    return to_line(f"{function}() will be retried on another worker")
 
 
 def _name(server: ApiServer, ref: WorkerRef) -> str:

@@ -10,6 +10,7 @@ from rendezvous.dashboard.page import Page, PageRequest, Redirect, page_url
 from rendezvous.ledger.models.ops import Replay
 from rendezvous.ledger.reader import LedgerReader
 from rendezvous.ledger.readers.hosts import MAX_COUNT, DeadLetters
+from swarm.content.call_reports import WORKER_FAULT
 from swarm.content.capture import NO_ROUTE
 from swarm.model import REPLACED, Reason, Refusal, TaskId
 from swarm.system.text.counts import number_of
@@ -50,6 +51,7 @@ EXPLANATIONS: Final[Mapping[str, str]] = {
     Reason.RUN_TOO_LONG: "The tasks exceeded their time limit.",
     Reason.CRASHED: "The function's process died. It may need more memory; see the worker's log.",
     Reason.SETUP_FAILED: "The function could not be loaded, or its initializer failed. Inspect one of the calls.",
+    WORKER_FAULT: "The workers lacked disk space or had another fault. Inspect a call, then retry with other workers.",
     Reason.CODE_DENIED: "The requester may no longer send code. Allow it with swarm-root code allow, then retry.",
     Reason.EXPIRED: "The tasks expired before a worker was available. Add workers, then retry.",
     Reason.FUNDING_FAILED: "The rewards could not be funded on the chain.",

@@ -32,6 +32,8 @@ KIND_PREFIX: Final = "fn."
 #: A function's name always has a dot, so no function has these kinds.
 LOCAL_KIND: Final = KIND_PREFIX + "local"
 CODE_KIND: Final = KIND_PREFIX + "code"
+#: The function name of all calls of ``swarm each``.
+COMMAND_FUNCTION: Final = "swarm.each"
 #: A worker with such labels accepts code only from the requesters that they name.
 SENDER_LABEL_PREFIX: Final = "code-from:"
 #: A worker with this label runs sent code in a sandbox without the network, so a call there has no side effects.

@@ -20,7 +20,13 @@ from rendezvous.api.stalls import explain_stall, find_job_stalls, find_outages, 
 from rendezvous.errors import job_not_found, task_not_found
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import Cancel, Replay
-from rendezvous.ledger.policy.eligibility import ACCEPTS_NO_CODE, IS_INSTALLING, NOT_TRUSTED, OTHER_SENDERS
+from rendezvous.ledger.policy.eligibility import (
+    ACCEPTS_NO_CODE,
+    IS_INSTALLING,
+    NOT_SUPERVISED,
+    NOT_TRUSTED,
+    OTHER_SENDERS,
+)
 from rendezvous.ledger.policy.families import choose_rules
 from rendezvous.ledger.policy.pauses import check_paused, pauses_of
 from rendezvous.ledger.policy.privacy import TRUST_HINT
@@ -382,6 +388,8 @@ def _describe_missing_worker(view: TaskView, refusals: list[Refusal | None]) -> 
         return f"no live worker accepts code from {view.owner}; start one with: swarm-worker LINK --accept-code"
     if view.requires.trusted and all(refusal == NOT_TRUSTED for refusal in candidates):
         return f"the task needs a trusted worker, and none is live; {TRUST_HINT}"
+    if NOT_SUPERVISED in candidates and all(one and one.code is RefusalCode.REQUIRES_UNMET for one in candidates):
+        return "the task needs a worker that can observe commands; with --accept-gaps, swarm each also uses the others"
     if not refusals:
         return "there are no live workers; start one with the join link"
     return None

@@ -34,7 +34,7 @@ from rendezvous.ledger.policy.resources import check_size
 from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.policy.slow_hosts import check_slow
 from rendezvous.ledger.policy.versions import check_approved
-from swarm.content.calls import CODE_KIND, KIND_PREFIX, LOCAL_KIND, accepts_sender
+from swarm.content.calls import CODE_KIND, COMMAND_FUNCTION, KIND_PREFIX, LOCAL_KIND, SUPERVISED_LABEL, accepts_sender
 from swarm.eth.amounts import show_wei
 from swarm.model import JobId, Refusal, RefusalCode, Wei
 from swarm.protocol.poll import ClaimLimits
@@ -44,6 +44,9 @@ from swarm.wire.tasks import RETIRED_CALL_LABELS, RETIRED_LABELS
 from swarm.wire.workers import Resources, TaskFilter
 
 NOT_TRUSTED: Final = Refusal(RefusalCode.REQUIRES_UNMET, "the task requires a worker that the operator trusts")
+NOT_SUPERVISED: Final = Refusal(
+    RefusalCode.REQUIRES_UNMET, "this worker cannot observe commands; --accept-gaps lets them run there"
+)
 
 ACCEPTS_NO_CODE: Final = Refusal(
     RefusalCode.KIND_UNSUPPORTED, "this worker does not accept sent code; its owner can start it with --accept-code"
@@ -153,7 +156,8 @@ class Requirements:
         """The scope in which a worker's failures are counted, or None if no other worker could do better."""
         if not self.rules.depends_on_machine or self.kind == LOCAL_KIND or self.owner is None or self.has_context:
             return None
-        job = self.job if self.confirms_errors else None  # a pickled function has no version
+        # A pickled function has no version, and all commands have one name, whatever programs they need.
+        job = self.job if self.confirms_errors or self.function == COMMAND_FUNCTION else None
         return ":".join(filter(None, (self.kind, self.function, job))) + SCOPE_SEPARATOR + self.owner
 
     @property
@@ -267,6 +271,8 @@ def check_capabilities(requirements: Requirements, facts: WorkerFacts) -> Refusa
     missing = _find_unmet(requirements, facts)
     if missing is not None:
         return Refusal(RefusalCode.REQUIRES_UNMET, f"the task requires {missing}, which this worker does not have")
+    if SUPERVISED_LABEL in requirements.requires.labels and SUPERVISED_LABEL not in facts.labels:
+        return NOT_SUPERVISED
     if refusal := _check_size(requirements, facts):
         return refusal
     if requirements.pays_vouchers and (refusal := check_vouchers(facts)):
@@ -318,7 +324,7 @@ def _find_unmet(requirements: Requirements, facts: WorkerFacts) -> str | None:
     if requires.region is not None and requires.region != facts.region:
         return f"region {requires.region}"
     for label in requires.labels:
-        if label not in facts.labels and label not in retired:
+        if label not in facts.labels and label not in retired and label != SUPERVISED_LABEL:
             return f"label {label}"
     for name, version in requires.versions.items():
         if facts.versions.get(name) != version and name not in retired:

@@ -19,7 +19,7 @@ from rendezvous.ledger.models.rows import decode_losses, decode_requirements
 from rendezvous.ledger.policy.affinity import state_of
 from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.state.rules import CODE_SENDERS, context_of
-from swarm.content.calls import KIND_PREFIX
+from swarm.content.calls import COMMAND_FUNCTION, KIND_PREFIX
 from swarm.model import Address, JobId
 from swarm.wire import MAX_INT
 from swarm.wire.tasks import NO_HOST
@@ -111,7 +111,8 @@ class RuleReader(Reader):
                 continue
             for row in self._database.rows(sql, lane=lane, confirmed_lane=lane if queue.confirms_errors else 0):
                 failures = [loss for loss in decode_losses(row.lost) if loss.is_failure]
-                if row.detail and failures and (queue.confirms_errors or now - failures[-1].at >= _QUIET_RETRY_S):
+                is_prompt = queue.confirms_errors or queue.function == COMMAND_FUNCTION
+                if row.detail and failures and (is_prompt or now - failures[-1].at >= _QUIET_RETRY_S):
                     (worker,) = self._database.rows(_WORKER, n=failures[-1].worker)
                     function = queue.function or queue.kind.removeprefix(KIND_PREFIX)
                     retries[function] = WorkerRef(worker.address, worker.instance), row.detail

@@ -34,7 +34,7 @@ from rendezvous.ledger.tasks.cancel import cancel_task
 from rendezvous.ledger.tasks.generations import choose_generation
 from rendezvous.ledger.tasks.privacy import check_privacy, needs_trust
 from rendezvous.ledger.tasks.reservations import reserve_new_tasks
-from swarm.content.calls import CODE_KIND, name_function, read_away_s, read_bundle, read_replaced_task
+from swarm.content.calls import CODE_KIND, COMMAND_FUNCTION, name_function, read_away_s, read_bundle, read_replaced_task
 from swarm.model import REPLACED, TERMINAL, Actor, JobId, Refusal, RefusalCode, Settle, Status, TaskId
 from swarm.wire import LAST, Requires
 from swarm.wire.workers import Resources
@@ -564,6 +564,8 @@ def _requirements_key(
     )
     if rules.depends_on_machine and confirms_errors:
         requirements = attrs.evolve(requirements, job=job, confirms_errors=True)
+    if requirements.function == COMMAND_FUNCTION:  # see fault_scope
+        requirements = attrs.evolve(requirements, job=job)
     if rules.uses_process and max_per_worker is not None:
         requirements = attrs.evolve(requirements, job=job, max_per_worker=max_per_worker)
     return encode_requirements(requirements)

@@ -25,7 +25,7 @@ from swarm.apps.functions.source import UNKNOWN_VERSION
 from swarm.apps.functions.stamps import Stamps, list_differences
 from swarm.content.call_reports import WORKER_FAULT, Undone, encode_report
 from swarm.content.call_values import MAX_VALUE_BYTES
-from swarm.content.calls import Call, link_parts, name_kind
+from swarm.content.calls import COMMAND_FUNCTION, Call, link_parts, name_kind
 from swarm.content.capture import KindLost
 from swarm.content.environment import Kind
 from swarm.content.manifest import ContentRef, UrlOutcome
@@ -351,7 +351,11 @@ def _build_failure(call: Call, needs: Needs, response: Response, output: str) ->
     directory = needs.starter and os.path.dirname(needs.starter)
     undone = tuple(sorted(response.undone))
     report = encode_report(response.error, output, directory=directory, undone=undone, environment=response.environment)
-    return TaskFailed(response.reason, response.detail, retryable=is_retryable, report=report)
+    detail = response.detail
+    if response.lacks_module and response.error is not None and call.function == COMMAND_FUNCTION:
+        # While the command waits for another worker, its run shows only the detail.
+        detail = f"{response.error.message}; install it on the workers, or activate a conda environment that has it"
+    return TaskFailed(response.reason, detail, retryable=is_retryable, report=report)
 
 
 async def _download_stamps(ref: ContentRef, tools: Tools) -> Stamps:

@@ -12,7 +12,8 @@ from rendezvous.ledger.policy.faults import MAX_FAILURES, MAX_PROBE_INTERVAL_S, 
 from rendezvous.ledger.policy.leases import REARM_S
 from rendezvous.ledger.policy.quarantine import QUARANTINE_S
 from rendezvous.ledger.state.job_queues import DAY_S, USAGE_DAYS
-from swarm.content.call_reports import INPUT_TOO_LARGE
+from swarm.content.call_reports import INPUT_TOO_LARGE, WORKER_FAULT
+from swarm.content.calls import COMMAND_FUNCTION
 from swarm.content.manifest import ContentRef
 from swarm.wire.tasks import NO_HOST
 
@@ -341,6 +342,31 @@ def test_wait_ends_only_for_an_unproven_worker_that_runs_other_functions(world, 
     keep_running(world, BOB, for_s=MAX_UNPROVEN_WAIT_S + 10)
     fail_calls_on_alice(world, for_s=10)
     assert (world.value("SELECT count(*) FROM tasks WHERE status = 'pending'") == 0) == (bob == "unproven")
+
+
+def test_command_is_reported_at_once_and_waits_only_so_long_for_the_commands_of_other_jobs(world):
+    world.apply(AllowCode(owner="owner", who="operator"))
+    command = {"kind": "fn.code", "spec": {"function": COMMAND_FUNCTION}, "max_run_s": 3600.0}
+    world.call(2, **command)
+    world.succeed(BOB)
+    held = tuple(world.claim(BOB))
+    (task,) = world.call(**command)
+    world.raise_error(ALICE, retryable=True)
+    world.wait(2)
+    assert world.list_retries(task) == {COMMAND_FUNCTION: (ALICE, ERROR)}
+    assert not world.claim(ALICE)
+    for _ in range(int(MAX_UNPROVEN_WAIT_S / 10)):
+        world.now += 10
+        world.poll(BOB, held=held, renew=held)
+    assert [lease.task for lease in world.claim(ALICE)] == [task]
+
+
+@pytest.mark.parametrize(("reason", "retryable"), [(WORKER_FAULT, False), ("too_large", True)])
+def test_call_without_room_tries_each_worker_although_it_has_one_attempt(world, reason, retryable):
+    world.call(max_attempts=1)
+    assert world.fail(ALICE, *world.claim(ALICE), reason, retryable=retryable) == "pending"
+    assert not world.claim(ALICE)
+    assert world.fail(BOB, *world.claim(BOB), reason, retryable=retryable) == "failed"
 
 
 @pytest.mark.parametrize("fails_again", [False, True])
