@@ -155,6 +155,7 @@ _CORE_ROUTES: Final[tuple[Route, ...]] = (
         raw=True,
         max_body_bytes=MAX_UPLOAD_BYTES,
     ),
+    Route("GET", "/v1/jobs/{id}/inputs/{cid}", inputs.download_input, roles=_OWNER, media=BLOCK_TYPE),
     Route(
         "POST", "/v1/jobs/{id}/inputs/{cid}/reuse", inputs.reuse_input, roles=_OWNER, max_body_bytes=MAX_CID_LIST_BYTES
     ),

@@ -137,6 +137,13 @@ class OpenJobCalls:
         body = b"".join(encode_car(inputs.items()))
         self._connection.send("POST", f"/v1/jobs/{job}/small-inputs", body=body, headers={"Content-Type": CAR_TYPE})
 
+    def _read_input(self, job: JobId, cid: Cid) -> bytes:
+        """Download and verify an input of one block."""
+        parse_cid(cid)
+        block = self._connection.send("GET", f"/v1/jobs/{job}/inputs/{cid}")
+        verify_block(cid, block)
+        return block
+
     def _take_live_output(self, job: JobId) -> LiveOutput:
         """Return what a drop-in's running calls have printed since the last call of this method."""
         return self._connection.call("POST", f"/v1/jobs/{job}/live-output", LiveOutput)

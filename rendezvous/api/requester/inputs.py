@@ -1,12 +1,15 @@
-"""Endpoints for uploading a job's inputs."""
+"""Endpoints for a job's inputs."""
 
 from __future__ import annotations
 
+from aiohttp import web
+
 from rendezvous.api.http.request import Call, Empty, Posted
 from rendezvous.api.resources import ApiServer
+from rendezvous.api.worker.inputs import BLOCK_TYPE
 from rendezvous.errors import job_not_found
 from swarm.ipfs.car import read_car
-from swarm.ipfs.cid import LEAF_BYTES, parse_cid
+from swarm.ipfs.cid import LEAF_BYTES, MAX_BLOCK_BYTES, parse_cid
 from swarm.model import Refusal, RefusalCode
 from swarm.protocol.inputs import InputBlocks, MissingBlocks
 from swarm.wire import MAX_CONTENTS_PER_CALL
@@ -56,6 +59,22 @@ async def reuse_input(server: ApiServer, call: Posted[InputBlocks]) -> MissingBl
     refusal = await server.inputs.check_limit(owner, leaves)
     refusal = refusal or await server.inputs.check_space(call.path("id"), leaves * LEAF_BYTES)
     return refusal or MissingBlocks(tuple(missing))
+
+
+async def download_input(server: ApiServer, call: Call) -> web.Response | Refusal:
+    """Download the root block of an input of your job.
+
+    That is the whole input if it has at most 1 MiB.
+    """
+    owner = await _find_owner(server, call)
+    if isinstance(owner, Refusal):
+        return owner
+    job = call.path("id")
+    cid = call.path("cid")
+    found = await server.ledger.read(lambda reader: reader.find_small_inputs(job, [cid], MAX_BLOCK_BYTES), brief=True)
+    if cid not in found or (block := await server.inputs.read(cid, found[cid])) is None:
+        return Refusal(RefusalCode.NOT_FOUND, f"job {job} has no input {cid}")
+    return web.Response(body=block, content_type=BLOCK_TYPE, headers={"Cache-Control": "no-store"})
 
 
 async def _find_owner(server: ApiServer, call: Call) -> str | Refusal:

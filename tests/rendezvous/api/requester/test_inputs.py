@@ -143,6 +143,11 @@ async def test_small_inputs_are_encrypted_counted_and_sent_with_grants(tmp_path:
         assert (await carol.post(path, more)).code == "storage_limit_exceeded"
         assert (await carol.post(path, b"".join(encode_car([(REF.cid, DAG.blocks[REF.cid])])))).code == "bad_request"
         assert await api.server.store.get_many(blocks) == {}
+        own = f"/v1/jobs/{job}/inputs/{raw_cid(values[2])}"
+        assert (await carol.get(own)).body == values[2]
+        assert (await dave.get(own)).code == "not_found"
+        assert (await (await api.worker("alice")).get(own)).code == "forbidden"
+        assert (await dave.get(own.replace(job, await open_job(dave)))).code == "not_found"
 
         for _ in range(2):  # from memory, and then from the store
             assert await list_attached(carol, job) == values[:2]
