@@ -45,6 +45,7 @@ SHORT_FORMS = {
 DOWNLOADS = {
     "conversion": "packages from Debian and npm",
     "cpython_executor": "CPython's tests, unless the interpreter has them",
+    "each_lines": "packages from Debian",
     "environments": "interpreters from conda-forge, and packages from PyPI",
     "gaps": "packages from PyPI",
     "geth": "geth",
