@@ -18,6 +18,8 @@ LOCALE_VARIABLES: Final = frozenset({"LANG", "LANGUAGE", "LC_ALL", *_CATEGORIES}
 #: The locale of calls that inherit none, and the names that it has on various systems. See PEP 538.
 DEFAULT_LOCALE: Final = "C.UTF-8"
 DEFAULT_LOCALE_NAMES: Final = (DEFAULT_LOCALE, "C.utf8", "UTF-8")
+#: The directory of a bundle's code that has the caller's compiled locales.
+LOCALES_DIRECTORY: Final = "locales"
 #: It does not exist.
 _MARKER_DIRECTORY: Final = "/usr/share/swarm-missing-locales"
 #: The C libraries number their categories differently, but a locale has them all.
@@ -35,7 +37,12 @@ def find_missed_locale(path: str) -> str | None:
     if not path.startswith(f"{_MARKER_DIRECTORY}/"):
         return None
     name = path.removeprefix(f"{_MARKER_DIRECTORY}/").partition("/")[0]
-    return name if name in _list_locales() and _is_installed(name) else None
+    return name if name in list_installed_locales() else None
+
+
+def list_installed_locales() -> list[str]:
+    """Return the locales that this program uses and this machine has, apart from those that every machine has."""
+    return sorted(filter(_is_installed, _list_locales()))
 
 
 def _list_locales() -> set[str]:

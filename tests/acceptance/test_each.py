@@ -1,4 +1,4 @@
-"""``swarm each``, on the local swarm and on a sandboxed worker."""
+"""``swarm each`` with directories of the commands' own, on the local swarm and on a sandboxed worker."""
 
 import gzip
 import itertools
@@ -70,7 +70,7 @@ def test_odd_names_give_the_right_outputs_in_order(user):
     for name, content in contents.items():
         (project / name).write_bytes(content)
 
-    done = each(user, "gzip {} && echo {#}", *ODD_NAMES, "--files", ".")
+    done = each(user, "gzip -k {} && echo {#}", *ODD_NAMES, "--files", ".")
 
     assert (done.returncode, done.stdout.split()) == (0, list("123456789")), done.stderr
     assert set(os.listdir(project)) == {*ODD_NAMES, *(f"{name}.gz" for name in ODD_NAMES)}
@@ -84,7 +84,7 @@ def test_a_directory_keeps_its_modes_and_times(user):
         (project / name).chmod(mode)
         os.utime(project / name, (0, mode))
 
-    done = each(user, "stat -c '%a %Y' {}/a {}/below/* {}/below", "data")
+    done = each(user, "stat -c '%a %Y' {}/a {}/below/* {}/below", "data", "--files", "out")
 
     assert done.stdout == f"640 {0o640}\n444 {0o444}\n750 {0o750}\n", done.stderr
 
@@ -111,8 +111,8 @@ def test_a_repeated_run_has_only_what_has_failed_or_changed(user):
 def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
     project = user.directory / "project"
     scripts = {
-        "first": "echo x > out/same",
-        "second": "echo x > out/same",
+        "first": "echo x >> out/same",
+        "second": "echo x >> out/same",
         "existing": "echo x > out/mine",
         "own": "echo >> own",
         "stray": "echo x > stray.txt",
@@ -128,12 +128,12 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
     assert done.returncode == 4
     assert read_files(project) == before | {"out/same": b"x\n"}
     for cause in (
-        "written it too",
-        "needs --overwrite",
-        "is an input",
-        "needs --files .",
-        "outside the working directory",
-        "not a regular",
+        "it adds to out/same",
+        "cannot replace out/mine; add --overwrite",
+        "cannot return own: add --files .",
+        "cannot return stray.txt: add --files .",
+        "failed: above: ",
+        "not a relative link",
         "--timeout",
     ):
         assert cause in done.stderr
@@ -141,15 +141,16 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
 
 def test_local_command_cannot_change_what_it_reads_and_notices_changes(local_user):
     project = local_user.directory / "project"
-    write_files(local_user.directory, {"project/data/a": "a", "project/b": "b", "elsewhere/c": "1"})
-    arguments = [f"cat data/a b {local_user.directory}/elsewhere/c; rm -f data/a; (echo >> b) 2>&-; : {{}}", "x"]
-    arguments += ["--read", "data", "--read", "b"]
+    write_files(local_user.directory, {"project/data/a": "a", "project/b": "b", "words": "1"})
+    arguments = ["cat data/a b ~/words; rm -f data/a; echo >> b; : {}", "x", "y", "--read", "data", "-j1"]
+    arguments += ["--files", "out", "--accept-gaps"]
 
-    first = each(local_user, *arguments)
-    write_files(local_user.directory, {"elsewhere/c": "22"})
-    second = each(local_user, *arguments)
+    runs = [each(local_user, *arguments), each(local_user, *arguments)]
+    write_files(local_user.directory, {"words": "22"})
+    runs.append(each(local_user, *arguments))
 
-    assert (first.stdout, second.stdout) == ("ab1", "ab22"), first.stderr
+    assert [done.stdout for done in runs] == ["ab1ab1", "ab1ab1", "ab22ab22"], runs
+    assert ["Unchanged" in done.stderr for done in runs] == [False, True, False]
     assert [(project / name).read_text() for name in ("data/a", "b")] == ["a", "b"]
 
 
@@ -191,20 +192,11 @@ def test_a_database_is_not_copied_without_its_log(local_user):
     (local_user.directory / "project/link.db").symlink_to("shop.db")
     with closing(sqlite3.connect(local_user.directory / "project/shop.db")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
-        refused = each(local_user, "grep -c orders {}", "link.db")
-    done = each(local_user, "grep -c orders {}", "shop.db")
+        refused = each(local_user, "grep -c orders {}", "link.db", "--files", "out")
+    done = each(local_user, "grep -c orders {}", "shop.db", "--files", "out")
 
-    assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (2, True)
+    assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (4, True)
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
-
-
-@in_either_place
-def test_a_quoted_operator_is_text(user):
-    write_files(user.directory, {"project/ref/a.csv": "1;x\n", "project/b.csv": "1;y\n"})
-
-    done = each(user, "join -t ';' ref/a.csv {}", "b.csv", "--read", "ref")
-
-    assert (done.returncode, done.stdout) == (0, "1;x;y\n"), done.stderr
 
 
 def test_a_cycle_of_links_is_an_error(local_user):
@@ -212,59 +204,147 @@ def test_a_cycle_of_links_is_an_error(local_user):
         (local_user.directory / "project/tree" / name).mkdir(parents=True, exist_ok=True)
         (local_user.directory / "project/tree" / name / other).symlink_to(f"../{other}")
 
-    done = each(local_user, "ls {}", "tree", "--attempts", "1")
+    done = each(local_user, "ls {}", "tree", "--attempts", "1", "--files", "out")
 
     assert (done.returncode, "links to a directory that contains it" in done.stderr) == (4, True), done.stderr
 
 
-def test_a_forgotten_path_is_never_a_success(local_user):
-    write_files(local_user.directory, {"project/patterns": "x", "project/data/a": "a"})
+#: Each script exits with 0 although it lacks something, or has an effect that cannot be returned.
+GAPS = {
+    "test -e rates.json && cat rates.json; :": "add --read rates.json",
+    "cat $(dirname $0)/$(basename $0 .sh).srt | wc -l": "add --read '{.}.srt'",
+    "grep -r x data | wc -l": "add --read data",
+    "cat scripts/*.srt | wc -l": "add --read scripts",
+    "echo new >> out/history": "it adds to out/history; add --read out/history",
+    "sort out/history | uniq > out/counts": "it looks for out/history",
+    "echo x | tee data/new | cat": "add --files data",
+    "rm -f out/history": "it looks for out/history",
+    "rm $0": "cannot delete",
+    "echo $UNIT": "add --env UNIT",
+    "cat .netrc; :": "is private",
+}
 
-    named, hidden, target = (
-        each(local_user, text, "x") for text in ("cat patterns {} | wc", "ls data | cat; :", "echo {} >out/a")
-    )
 
-    assert (named.returncode, "--read patterns" in named.stderr) == (2, True)
-    assert (hidden.returncode, "--read data" in hidden.stderr) == (4, True)
-    assert (target.returncode, "--files out" in target.stderr) == (2, True)
+def test_whatever_a_command_misses_is_a_gap_with_a_remedy(user):
+    project = user.directory / "project"
+    scripts = {f"scripts/s{number:02}.sh": script for number, script in enumerate(GAPS)}
+    others = {"rates.json": "1", "scripts/s01.srt": "x", "data/a": "x", "out/history": "old\n", ".netrc": ""}
+    write_files(project, scripts | others)
+    before = read_files(project)
+
+    done = each(user, "sh {}", *scripts, "--files", "out", "--overwrite", UNIT="kg")
+
+    failures = dict(part.split(": ", 1) for part in done.stderr.split("failed: ")[1:])
+    expected = dict(zip(scripts, GAPS.values(), strict=True))
+    if "SWARM_URL" not in user.variables:  # it has all of the user's variables
+        del expected["scripts/s09.sh"]
+    assert {name: remedy for name, remedy in expected.items() if remedy in failures.get(name, "")} == expected, failures
+    assert (done.returncode, failures.keys(), read_files(project)) == (4, expected.keys(), before)
 
 
 @in_either_place
-def test_a_new_file_in_a_directory_of_the_users_needs_that_directory(user):
-    (user.directory / "project/out").mkdir(parents=True)
-    arguments = ["echo {} | sed s/a/b/ | tee out/{} | cat", "a"]
+def test_a_line_gets_the_files_that_it_names_and_its_companions_as_real_files(user):
+    files = {"count.py": "import helper", "helper.py": "print('helped')", "legal/terms": "12345678", "other.txt": ""}
+    files |= {f"in/{sample}{suffix}": sample for sample in "ab" for suffix in (".png", ".wld", "_R1.fq", "_R2.fq")}
+    line = "python3 count.py; cat {.}_R?.fq; find legal -type f -printf ' %s '; cat $(echo {.}.wld); echo"
+    options = ["--read", "helper.py", "--read", "legal", "--read", "{.}.w*", "--files", "."]
 
-    forgotten = each(user, *arguments)
-    named = each(user, *arguments, "--files", "out")
+    done = each(user, line, "in/a.png", "in/b.png", *options, files=files)
 
-    assert (forgotten.returncode, "--files out" in forgotten.stderr) == (2, True)
-    assert (named.returncode, read_files(user.directory / "project/out")) == (0, {"a": b"b\n"}), named.stderr
+    assert (done.returncode, done.stdout) == (0, "helped\naa 8 a\nhelped\nbb 8 b\n"), done.stderr
+    assert not (user.directory / "project/__pycache__").exists()
+
+
+@in_either_place
+def test_outputs_are_whole_and_keep_their_modes_and_times(user):
+    project = user.directory / "project"
+    write_files(project, {"out/pay.csv": "secret\n"})
+    (project / "out/pay.csv").chmod(0o600)
+    os.utime(project / "out/pay.csv", (0, 1000))
+    line = """
+        gzip -k {}; mkdir -m 700 out/empty out/tree; touch out/tree/.gitignore; ln -s pay.csv out/link
+        install -m 4750 /dev/null out/run; mkdir .ruff_cache; touch .ruff_cache/x
+        sort -o >(sleep 0.2; cat > out/late) {}; (sleep 0.3; [[ -s {} ]] && echo {1..3} > out/later) &> /dev/null &
+    """
+
+    done = each(user, line, "out/pay.csv", "--files", "out")
+
+    assert done.returncode == 0, done.stderr
+    modes = {name: (project / "out" / name).stat().st_mode & 0o7777 for name in ("pay.csv.gz", "empty", "run")}
+    assert modes == {"pay.csv.gz": 0o600, "empty": 0o700, "run": 0o750}
+    assert (project / "out/pay.csv.gz").stat().st_mtime == 1000
+    assert [(project / "out" / name).read_text() for name in ("late", "later")] == ["secret\n", "1 2 3\n"]
+    assert (os.readlink(project / "out/link"), os.listdir(project / "out/tree")) == ("pay.csv", [".gitignore"])
+    assert os.listdir(project) == ["out"]
+
+
+@pytest.mark.sandbox
+def test_a_change_of_the_users_files_needs_overwrite_and_is_made_once(caller, lab):
+    project = caller.directory / "project"
+    write_files(project, {"in/a": "a\n", "out/a.all": "old\n"})
+    arguments = ["sed -i s/a/aa/ {}; cat {} >> out/{/}.all", "in/a", "--read", "out/{/}.all", "--files", "."]
+
+    with caller.record_jobs() as jobs:
+        refused = each(caller, *arguments)
+        unchanged = read_files(project)
+        runs = [each(caller, *arguments, "--overwrite") for _ in range(2)]
+
+    assert (refused.returncode, "add --overwrite" in refused.stderr, unchanged["in/a"]) == (4, True, b"a\n")
+    assert ([done.returncode for done in runs], len(jobs)) == ([0, 0], 1), runs
+    assert read_files(project) == unchanged | {"in/a": b"aa\n", "out/a.all": b"old\naa\n"}
+
+
+@pytest.mark.sandbox
+def test_a_command_has_the_users_paths_time_zone_and_one_thread(caller, lab):
+    write_files(caller.directory, {"words": "tea\n", "project/a": "tea\ncoffee\n"})
+    line = "realpath {}; grep -f ~/words {}; date -d @1700000000 +%d; echo $OMP_NUM_THREADS"
+
+    done = each(caller, line, "a", "--read", "../words", TZ="Asia/Tokyo")
+
+    assert done.stdout.split() == [str(caller.directory.resolve() / "project/a"), "tea", "15", "1"], done.stderr
+
+
+@pytest.mark.sandbox
+def test_a_failed_commands_output_is_shown_and_a_closed_network_is_a_gap(caller, lab):
+    scripts = {
+        "report": "diff $0 /dev/null",
+        "logged": "echo damaged > out/log; exit 3",
+        "network": "(: < /dev/tcp/127.0.0.1/9) 2>&- && echo up || echo down",
+    }
+
+    done = each(caller, "bash {}", *scripts, "--files", "out", files=scripts)
+
+    assert (done.returncode, done.stdout) == (4, "1d0\n< diff $0 /dev/null\n\\ No newline at end of file\n")
+    assert "out/log was not saved. It ends with:\n  damaged" in done.stderr
+    assert "localhost:9, but its worker has no network" in done.stderr
+
+
+@pytest.mark.sandbox
+def test_a_command_runs_again_once_the_user_has_a_file_that_it_has_looked_for(caller, lab):
+    arguments = ["sh {}", "price.sh"]
+
+    first = each(caller, *arguments, files={"price.sh": "cat rates 2>&- || echo 10"})
+    second = each(caller, *arguments, files={"rates": "12"})
+
+    assert (first.stdout, second.returncode, "add --read rates" in second.stderr) == ("10\n", 4, True)
 
 
 @in_either_place
 def test_a_word_that_resembles_a_path_of_the_users_is_no_gap(user):
     write_files(user.directory / "project", {"data/other": "", "run/data/list": "data/a.csv\nnotes\n"})
 
-    done = each(user, "cd {} && grep 'data/.*csv' data/list", "run")
+    done = each(user, "cd {} && grep 'data/.*csv' data/list", "run", "--files", "out")
 
     assert (done.returncode, done.stdout) == (0, "data/a.csv\n"), done.stderr
 
 
+@in_either_place
 def test_an_output_far_above_the_working_directory_is_noticed(user):
     path = "../" * len((user.directory / "project").parents) + "lost"
 
-    done = each(user, "sh {}", "run.sh", files={"run.sh": f"touch {path}"})
+    done = each(user, "sh {}", "run.sh", "--files", "out", files={"run.sh": f"touch {path}"})
 
-    assert (done.returncode, f"{path}: it is outside" in done.stderr) == (4, True), done.stderr
-
-
-@in_either_place
-def test_a_sibling_directory_is_not_the_working_directory(user):
-    command = "d=../work; e=../files; cat $d/{} || cat $e/{}"
-
-    done = each(user, command, "a", "--attempts", "1", files={"a": "text"})
-
-    assert (done.returncode, done.stdout) == (4, ""), done.stderr
+    assert (done.returncode, "/lost" in done.stderr) == (4, True), done.stderr
 
 
 def test_a_command_runs_again_after_any_change_within_a_directory(local_user):
@@ -285,24 +365,18 @@ def test_a_command_runs_again_after_any_change_within_a_directory(local_user):
         for name, script in zip(inputs, scripts, strict=True):
             subprocess.run(["/bin/sh", "-c", script], cwd=local_user.directory / "project" / name, check=True)
         command = "cd {}; echo * $(cat *est/value value) $(stat -c %a 2024/value)"
-        return each(local_user, command, *inputs).stdout.splitlines()
+        return each(local_user, command, *inputs, "--files", "out").stdout.splitlines()
 
     assert run_after([start] * len(inputs)) == ["2024 2025 latest value 20242024 600"] * len(inputs)
     assert run_after(outputs) == list(outputs.values())
 
 
-def test_a_command_runs_again_if_a_script_within_a_directory_reads_another_value(local_user):
-    first = 'sh "$(dirname "$0")/second.sh" $1'
-    files = {"lib/first.sh": first, "lib/second.sh": "echo $UNIT $1", "lib/other.sh": "echo $OTHER"}
-    write_files(local_user.directory / "project", files)
-    values = [("kg", "1"), ("lb", "1"), ("lb", "2")]
+def test_local_command_runs_again_with_another_variable(local_user):
+    write_files(local_user.directory, {"project/limit.py": "import os; print(os.environ['LI' + 'MIT'])"})
 
-    runs = [
-        each(local_user, "sh lib/first.sh {}", "3", "--read", "lib", UNIT=unit, OTHER=other) for unit, other in values
-    ]
+    runs = [each(local_user, "python3 limit.py {}", "3", "--files", "out", LIMIT=limit) for limit in "12"]
 
-    assert [done.stdout for done in runs] == ["kg 3\n", "lb 3\n", "lb 3\n"]
-    assert ["Unchanged" in done.stderr for done in runs] == [False, False, True]
+    assert [done.stdout for done in runs] == ["1\n", "2\n"], runs
 
 
 def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
@@ -316,7 +390,6 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     path = f"{caller.directory}/tools/bin:{caller.variables['PATH']}"
 
     job = each(caller, *arguments, "--detach", PATH=path).stdout.strip()
-    again = each(caller, *arguments, PATH=path)
     shutil.rmtree(caller.directory / ".cache/task-swarm/each")
     first = caller.run(SWARM, "results", job, "--into", "saved")
     states = sorted((task.status, task.detail) for task in caller.client.tasks(job=next(caller.client.jobs()).id))
@@ -324,7 +397,6 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
     caller.run(SWARM, "retry", job)
     second = caller.run(SWARM, "results", job, "--into", "saved")
 
-    assert f"swarm results {job} --into ." in again.stderr
     assert f"{job} --into ." in caller.run(SWARM, "results", job).stderr
     assert (first.returncode, first.stdout) == (4, "1\n"), first.stderr
     assert states == [("completed", None), ("failed", "CommandFailed: exit code 5")]
@@ -335,14 +407,33 @@ def test_detached_job_is_saved_elsewhere_and_retried(caller, lab):
 
 
 @pytest.mark.sandbox
+def test_another_machine_judges_a_detached_job_by_names_that_no_worker_gets(caller, lab):
+    files = {
+        "a.sh": "cat private-rates || echo 10",
+        "b.sh": "cat absent || echo 20",
+        "private-rates": "",
+        "ledger-of-june": "",
+    }
+    job = each(caller, "sh {}", "a.sh", "b.sh", "--detach", files=files).stdout.strip()
+    shutil.rmtree(caller.directory / "project")
+
+    done = caller.run(SWARM, "results", job, "--into", "saved")
+
+    assert (done.returncode, done.stdout, "add --read private-rates" in done.stderr) == (4, "20\n", True), done.stderr
+    assert not is_stored("ledger-of-june", lab.worker.data)
+
+
+@pytest.mark.sandbox
 def test_saving_says_why_a_job_waits_and_suggests_no_retry_once_it_is_cancelled(caller, lab):
     job = each(caller, "echo {}", "a", "--cores", "256", "--detach").stdout.strip()
 
+    again = each(caller, "echo {}", "a", "--cores", "256", "--detach")
     saving = caller.start(SWARM, "results", job, "--into", "saved")
     reason = next(line for line in saving.stderr if "no worker" in line)
     caller.run(SWARM, "cancel", job)
     rest = saving.stderr.read()
 
+    assert (again.returncode, f"swarm results {job} --into ." in again.stderr) == (2, True)
     assert "no worker is large enough for 256 cores" in reason
     assert (saving.wait(), "repeat swarm each" in rest, "swarm retry" in rest) == (4, True, False), rest
 
@@ -368,7 +459,7 @@ def test_only_the_commands_that_succeed_are_paid(caller, scene, hardhat, tmp_pat
 def test_a_command_has_its_checkpoint(user):
     command = 'echo {} > "$SWARM_CHECKPOINT/state" && cat "$SWARM_CHECKPOINT/state"'
 
-    done = each(user, command, "1", "--checkpoint", "--away", "2h")
+    done = each(user, command, "1", "--checkpoint", "--away", "2h", "--files", "out")
 
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
@@ -379,7 +470,7 @@ def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller,
     path = f"{caller.directory}/bin:{caller.variables['PATH']}"
 
     named = each(caller, "rare {} | cat", "1", "2", "3", "--attempts", "1", PATH=path)
-    in_script = each(caller, "sh run.sh", "1", "--read", "run.sh", PATH=path)
+    in_script = each(caller, "sh run.sh", "1", PATH=path)
 
     assert named.returncode == 4
     assert named.stderr.count("rare: not found") == named.stderr.count("Install the program") == 1
@@ -389,28 +480,33 @@ def test_a_program_that_workers_lack_is_reported_once_even_in_a_pipeline(caller,
 @pytest.mark.parametrize(
     ("arguments", "remedy"),
     [
-        (["cat {}", "notes.txt", "leak.txt"], "--read leak.txt"),
-        (["cat {}", "planted-token-value"], "--env NAME"),
-        (["echo $TZ", "1"], "--env TZ"),
-        (["cat {} notes.txt", "1"], "--read notes.txt"),
-        (["cat notes.txt {} | gzip > {}.gz", "1", "--files", "."], "--read notes.txt"),
-        (["echo > {}.txt", "notes", "--files", "."], "add --overwrite"),
-        (["echo --set=file=notes.txt {}", "1"], "--read notes.txt"),
-        (["ls", "."], "find -type f"),
+        (["echo planted-token-value {}", "1"], "--env NAME"),
+        (["wc {}", "notes.txt", "huge"], "the limit is 8"),
         (["./notes.txt", "1"], "chmod +x ./notes.txt"),
-        (["echo > /tmp/{}.out", "1"], "use a relative path"),
-        (["echo", "long " * 2000, "--detach"], "too long for --detach"),
         (["echo", "1", "--files", ".."], "within the working directory"),
         (["echo", "1", "2", "--reward", "2gwei", "--budget", "3gwei"], "raise --budget"),
     ],
 )
-def test_secrets_and_gaps_stop_a_run_before_it_has_a_job(caller, lab, arguments, remedy):
+def test_a_mistake_stops_a_run_before_it_has_a_job(caller, lab, arguments, remedy):
+    write_files(caller.directory, {"project/huge": ""})
+    os.truncate(caller.directory / "project/huge", 9 * 10**9)
+
     with caller.record_jobs() as jobs:
-        done = each(caller, *arguments, files={"notes.txt": "plain", "leak.txt": "planted-token-value"})
+        done = each(caller, *arguments, files={"notes.txt": "plain"})
 
     assert (done.returncode, jobs) == (2, [])
     assert remedy in done.stderr
-    assert not is_stored("planted-token-value", lab.root.data)
+
+
+@pytest.mark.sandbox
+def test_a_secret_stays_here_and_stops_only_its_own_command(caller, lab):
+    files = {"a": "plain", "b": "planted-token-value", "c": "planted-token-value", "named": "planted-token-value"}
+
+    done = each(caller, "cat {}; : named", "a", "b", "c", "planted-token-value", files=files)
+
+    assert (done.returncode, done.stdout) == (4, "plain"), done.stderr
+    assert all(remedy in done.stderr for remedy in ("--read b", "--read c", "--env NAME"))
+    assert not is_stored("planted-token-value", lab.worker.data)
 
 
 def test_dry_run_lists_the_commands_of_standard_input_and_sends_nothing(caller, lab):

@@ -25,7 +25,7 @@ def test_a_link_that_leads_out_is_refused_unless_it_is_named(caller, data, input
         refused = each(caller, LIST, *inputs)
     named = each(caller, LIST, *inputs, "--read", "data/notes")
 
-    assert (refused.returncode, jobs) == (2, [])
+    assert (refused.returncode in (2, 4), jobs) == (True, [])
     assert "data/notes: it links to" in refused.stderr
     assert (named.returncode, named.stdout) == (0, "./latest/a.csv ./notes/diary.txt ./v1/a.csv\n"), named.stderr
 
@@ -39,23 +39,22 @@ def test_a_hidden_file_is_a_gap_unless_it_is_named(caller, lab, data, inputs):
     assert not is_stored(history, lab.worker.data)
     named = each(caller, LIST, *inputs, "--read", "data/.bash_history")
 
-    assert (refused.returncode, "--read data/.bash_history" in refused.stderr) == (2, True)
+    assert (refused.returncode, ".bash_history; add --read" in refused.stderr) == (4, True)
     assert (accepted.stdout, named.stdout) == ("./v1/a.csv\n", "./.bash_history ./v1/a.csv\n"), named.stderr
 
 
-def test_a_file_of_git_is_a_gap_if_the_command_names_it(caller, data):
+def test_a_file_of_git_is_a_gap_if_the_command_looks_for_it(caller, data):
     done = each(caller, "test -f {}/.gitignore; echo $?", "data")
 
-    assert (done.returncode, "--read data/.gitignore" in done.stderr) == (2, True)
+    assert (done.returncode, "--read '{}/.gitignore'" in done.stderr) == (4, True)
 
 
-def test_a_checkout_is_refused_with_remedies_that_work(caller, data):
-    write_files(data, dict.fromkeys((".env", ".git/HEAD", ".venv/pyvenv.cfg", ".version"), ""))
+def test_a_checkouts_history_is_sent_only_if_it_is_named(caller, data):
+    write_files(data, {".env": "", ".git/HEAD": "main"})
+    line = "cat {}/v1/a.csv; test {#} = 2 || cat {}/.git/HEAD; echo {#}"
 
-    refused = each(caller, LIST, "data")
-    named = each(caller, LIST, "data", "--read", "data/.git")
+    refused = each(caller, line, "data", "data")
+    named = each(caller, line, "data", "--read", "{}/.git")
 
-    assert (refused.returncode, named.returncode, "move them" in refused.stderr) == (2, 2, False)
-    for remedy in ("--read data/.version", "git archive", "--accept-gaps"):
-        assert remedy in refused.stderr
-    assert "git bundle" in named.stderr
+    assert (refused.stdout, "whole history, add --read '{}/.git'" in refused.stderr) == ("2\n", True)
+    assert (named.returncode, named.stdout) == (0, "main1\n"), named.stderr

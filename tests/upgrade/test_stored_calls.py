@@ -7,8 +7,8 @@ from contextlib import closing
 
 import msgspec
 
-from swarm.apps.each.journal import Journal, Writer
-from swarm.apps.each.running import Command, Source
+from swarm.apps.each.formats import Command, Source, Trace
+from swarm.apps.each.journal import Ended, Journal, Writer
 from swarm.content.call_groups import Failure, GroupResult, Span, decode_group
 from swarm.wire import TaskBody
 from swarm.worker.checkpoints import Record
@@ -77,10 +77,10 @@ def test_journal_opens_whole(tmp_path, monkeypatch):
     with closing(Journal(tmp_path)) as journal:
         journal.add(command, is_done=False)
 
-        assert journal.has_finished(command, "t")
-        assert journal.open_output(command.slot).read() == b"ok"
+        assert journal.find_finished(command, "t") == Trace()
+        assert journal.open_output(Ended(2, command.slot, b"", None, None)).read() == b"ok"
         assert journal.find_writer("out") == Writer(command.slot, b"\xff.png", True, True, 9)
-        assert journal.find_detached() == "j"
+        assert journal.list_submitted() == ["j"]
 
 
 def test_record_of_a_checkpoint_opens_whole():

@@ -79,7 +79,10 @@ def test_journal_lets_a_repeated_run_skip_the_finished_commands(root):
 
 def test_detached_commands_run_once_and_are_collected(root):
     job = find_job(root, "detached")["id"]
-    assert job[-8:] in run_swarm(root, *build_each_arguments("detached"), code=2).stderr
+    repeated = run_swarm(root, *build_each_arguments("detached"), code=4)
+    assert (job[-8:] in repeated.stderr, repeated.stdout) == (True, "assam\nceylon\n")
+    jobs = root.api.call("GET", "/v1/jobs").ok()["items"]
+    assert sorted(one["total"] for one in jobs if one["name"] == "detached") == [1, 3]
 
     done = run_swarm(root, "results", job, "--into", ".", code=4)
 

@@ -1,7 +1,9 @@
-"""``swarm each``, which runs a shell command for each input, as a call of a pool.
+"""``swarm each``, which runs a shell command for each input.
 
-``planning`` turns a ``templates.Template`` and its inputs into commands, ``jobs`` submits those, and workers import
-only ``running``. ``saving`` writes the outputs, and ``journal`` remembers them for the next run.
+``planning`` turns a ``templates.Template`` and its inputs into commands. ``in_place`` runs those in the working
+directory. Otherwise, ``jobs`` submits them as calls of ``running``, which gives each a ``workspace``, and has
+``tracing`` record what it misses. ``gaps`` judges that, ``saving`` writes the outputs, and ``journal`` remembers them
+for the next run. ``formats`` has what is sent and stored.
 """
 
 from typing import Final

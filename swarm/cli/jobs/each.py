@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from typing import Any, Final
 
 import click
@@ -15,6 +16,7 @@ from swarm.errors import ConfigurationError
 from swarm.system.process.command_line import Command
 
 _QUOTING_HINT: Final = "quote the whole command: swarm each 'gzip -k {}' *.txt --files ."
+_SEPARATOR: Final = re.compile(r"::::\+?|:::\+")
 _JOB_OPTIONS: Final = (
     NAME._replace(help="Job name.  [default: the program]"),
     LABEL,
@@ -54,6 +56,7 @@ class _EachCommand(Command):
     },
     examples=[
         ("recognise the text of scans", "swarm each 'tesseract {} text/{/.}' scans/*.png --files text"),
+        ("give each command its index", "swarm each 'samtools idxstats {}' *.bam --read '{}.bai'"),
         ("read the inputs from a pipe", "find logs -type f -print0 | swarm each -0 'gzip -k {}' --files logs"),
         ("run a script of your own", "seq 100 | swarm each './simulate.sh {}' --read model.dat"),
         ("pay, and collect the outputs later", "swarm each 'gzip -k {}' *.csv --files . --reward 20gwei --detach"),
@@ -62,14 +65,16 @@ class _EachCommand(Command):
 @click.argument("command")
 @click.argument("inputs", nargs=-1, metavar="[INPUT]...")
 @click.option("--files", multiple=True, metavar="DIR", help="Save what commands write in this directory. Repeatable.")
-@click.option("--read", multiple=True, metavar="PATH", help="Give every command this file or directory. Repeatable.")
+@click.option(
+    "--read", multiple=True, metavar="PATH", help="Give commands this path or pattern, such as '{}.bai'. Repeatable."
+)
 @click.option("--env", multiple=True, metavar="NAME", help="Send this environment variable, even a secret. Repeatable.")
 @click.option("-0", "--null", is_flag=True, help="Split standard input at null bytes, as find -print0 writes them.")
 @click.option("--dry-run", is_flag=True, help="List the commands and what would be sent. Nothing runs.")
 @click.option("--detach", is_flag=True, help="Print the job's ID and exit. Later, run: swarm results JOB --into .")
 @click.option("--force", is_flag=True, help="Also run the commands that have succeeded before.")
-@click.option("--overwrite", is_flag=True, help="Let outputs replace existing files, other than inputs.")
-@click.option("--accept-gaps", is_flag=True, help="Accept a command that lacks a file, or leaves one behind.")
+@click.option("--overwrite", is_flag=True, help="Let commands replace or delete your files in --files.")
+@click.option("--accept-gaps", is_flag=True, help="Accept a command that lacks a file, or is not observed.")
 @click.option("--local", is_flag=True, help="Use only this machine, even with a login.")
 @click.option("-j", "--jobs", type=click.IntRange(1), metavar="N", help="Run at most this many commands at once.")
 @click.option("--timeout", metavar="DURATION", help="Kill an attempt after this time, such as 2h.  [default: 7d]")
@@ -89,15 +94,18 @@ class _EachCommand(Command):
 def each(**options: Any) -> int:
     """Run a shell command for each INPUT, or each line of standard input.
 
-    COMMAND is one argument, so quote it. It runs in a directory that has only its input and the paths of --read. Its
-    program comes from your project, your active conda environment or the worker's system. Without a login, it runs on
-    this machine's cores.
+    COMMAND is one argument for bash, so quote it. Without a login and without --files, it runs in this directory, and
+    changes your files. Otherwise, it gets only its input, the files that it names and the paths of --read, and fails if
+    it looks for anything else that you have.
 
     Standard output is printed in the order of the inputs. If a command fails, the others continue, and the exit code is
-    4. Repeat the same line to run only what has failed or changed.
+    4. Repeat the same line to complete the run.
     """
     from swarm.cli.jobs.each_run import run_each
 
+    if separator := next(filter(_SEPARATOR.fullmatch, options["inputs"]), None):
+        hint = "it takes one list of inputs, after the command or on standard input"
+        raise ConfigurationError(f"swarm each has no separator {separator}", hint=hint)
     if options["inputs"][:1] == (":::",):
         raise ConfigurationError("swarm each needs no :::", hint="list the inputs directly after the command")
     if ":::" in options["inputs"] or (options["command"].isalnum() and "{}" in options["inputs"]):

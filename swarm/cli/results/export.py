@@ -152,7 +152,7 @@ def results(
 
 
 def _save_outputs(job: str | None, directory: str, other_outputs: list[object], *, overwrites: bool) -> int:
-    from swarm.cli.jobs.each_run import save_job  # other exports need none of its imports
+    from swarm.cli.jobs.each_swarm import save_job  # other exports need none of its imports
 
     if any(other_outputs):
         raise ConfigurationError("--into cannot be used with -o, --format, --bodies or --follow")

@@ -26,6 +26,7 @@ class SentDirectory:
 
     Args:
         named: Other paths that the user has named. Those within the directory are sent, and links may lead to any.
+            A repository's ``.git`` is sent only if it is among them.
 
     Attributes:
         members: The paths that are sent.
@@ -38,12 +39,14 @@ class SentDirectory:
     def __init__(self, path: Path, named: Iterable[str | Path] = ()) -> None:
         self.path: Final = path
         top = os.path.realpath(path)
-        if reason := check_named(top):
+        others = set(map(os.path.realpath, named))
+        is_named_history = os.path.basename(top) == ".git" and top in others
+        if not is_named_history and (reason := check_named(top)):
             hint = "copy the files that are needed and have no secrets to another directory, and send that"
             if os.path.basename(top) == ".git":
                 hint = "to send the history, write it to a file with git bundle, and name that file"
             raise ConfigurationError(f"{path} cannot be sent, because {reason}", hint=hint)
-        roots = tuple(sorted({top, *map(os.path.realpath, named)}, reverse=True))  # the innermost comes first
+        roots = tuple(sorted({top, *others}, reverse=True))  # the innermost comes first
         layout = Layout(directory=top, home=os.path.expanduser("~"), shared=roots)
         inner = [root for root in roots if find_root(root, [top])]
         listing = Listing(layout, inner)

@@ -2,14 +2,24 @@
 
 import contextlib
 import os
+import stat
+import subprocess
+import sys
+import time
 
 import msgspec
 import pytest
 
 from harness.package_index import write_files
+from harness.scene import PROJECT
+from swarm.apps.each.formats import DELETED, Command, Miss, Outcome, Output, Source, Trace
+from swarm.apps.each.gaps import Judge
 from swarm.apps.each.journal import Journal
-from swarm.apps.each.running import Command, Source
 from swarm.apps.each.saving import OutputRefused, save_outcome
+from swarm.content.serialization.files import ReceivedFile
+from swarm.errors import ApiError
+
+FILE = stat.S_IFREG | 0o644
 
 
 @pytest.fixture
@@ -24,17 +34,23 @@ def read_files(directory):
     return {path: path.is_file() and (path.is_symlink(), path.read_bytes()) for path in directory.rglob("*")}
 
 
-def add(journal, number, *, root=b"out"):
-    source = Source(b"out/input", None, 0o644, (journal.directory / "out/input").stat().st_mtime_ns, is_shared=False)
-    fields = {"version": "1", "script": b"", "variables": {}, "roots": (root,), "sources": (source,)}
-    command = Command(number=number, argument=b"in%d" % number, slot=f"slot{number}", **fields)
+def add(journal, number, *, root=b"out", owns_input=False):
+    source = Source(b"out/input", None, 0o644, 0, is_shared=False)
+    fields = {"version": "1", "script": b"", "variables": {}, "roots": (root,), "planned_ns": time.time_ns()}
+    command = Command(number=number, argument=b"in%d" % number, slot=f"slot{number}", sources=(source,), **fields)
     journal.add(command, is_done=False)
-    return command
+    return command if owns_input else msgspec.structs.replace(command, sources=())
+
+
+def save_entries(journal, command, entries, *, overwrites=False, trace=None):
+    value = (msgspec.msgpack.encode(Outcome(entries=entries, trace=trace or Trace())), [])
+    save_outcome(journal, Judge(journal), command, "task", value, overwrites=overwrites)
 
 
 def save(journal, command, files, *, overwrites=False):
-    outcome = (b"", b"", [(path, content, False) for path, content in files.items()])
-    save_outcome(journal, command, "task", outcome, overwrites=overwrites)
+    save_entries(
+        journal, command, [Output(path, FILE, content) for path, content in files.items()], overwrites=overwrites
+    )
 
 
 @pytest.mark.parametrize("root", [b"out", b"."])
@@ -66,14 +82,14 @@ def test_a_stored_command_cannot_name_a_hidden_directory_or_a_file_beside_the_jo
 
 
 def test_an_output_cannot_leave_the_named_directory(journal):
-    with pytest.raises(OutputRefused, match="needs --files outer"):
+    with pytest.raises(OutputRefused, match="add --files outer"):
         save(journal, add(journal, 1), {b"outer/new": b"x"})
 
 
 @pytest.mark.parametrize("outcome", [None, (b"", b""), ("", b"", []), (b"", b"", [("out/a", b"", False)])])
 def test_a_result_of_another_form_is_refused(journal, outcome):
     with pytest.raises(OutputRefused, match="invalid result"):
-        save_outcome(journal, add(journal, 1), "task", outcome, overwrites=False)
+        save_outcome(journal, Judge(journal), add(journal, 1), "task", outcome, overwrites=False)
 
 
 def test_the_second_command_with_an_output_is_refused_even_with_overwrite(journal):
@@ -87,7 +103,7 @@ def test_the_second_command_with_an_output_is_refused_even_with_overwrite(journa
 
 def test_an_existing_file_is_replaced_only_with_overwrite(journal):
     command = add(journal, 1)
-    with pytest.raises(OutputRefused, match="needs --overwrite"):
+    with pytest.raises(OutputRefused, match="add --overwrite"):
         save(journal, command, {b"out/mine": b"new"})
     assert (journal.directory / "out/mine").read_text() == "mine"
 
@@ -98,7 +114,7 @@ def test_an_existing_file_is_replaced_only_with_overwrite(journal):
 
 def test_an_old_job_does_not_replace_the_output_of_a_later_run(journal):
     old = add(journal, 1)
-    save(journal, msgspec.structs.replace(old, planned_ns=1), {b"out/own": b"new"})
+    save(journal, msgspec.structs.replace(old, planned_ns=old.planned_ns + 1), {b"out/own": b"new"})
 
     with pytest.raises(OutputRefused, match="a later run"):
         save(journal, old, {b"out/own": b"old"})
@@ -110,12 +126,12 @@ def test_a_command_replaces_its_own_output_until_the_user_edits_that(journal):
     command = add(journal, 1)
     save(journal, command, {b"out/own": b"first"})
     save(journal, command, {b"out/own": b"second"})
-    assert journal.has_finished(command)
+    assert journal.find_finished(command) is not None
 
     (journal.directory / "out/own").write_text("corrected by hand")
 
-    assert not journal.has_finished(command)
-    with pytest.raises(OutputRefused, match="needs --overwrite"):
+    assert journal.find_finished(command) is None
+    with pytest.raises(OutputRefused, match="add --overwrite"):
         save(journal, command, {b"out/own": b"third"})
 
 
@@ -127,48 +143,83 @@ def test_the_named_directory_may_be_a_link(journal, tmp_path):
     assert sorted(os.listdir(tmp_path / "elsewhere")) == ["kept", "new"]
 
 
-def save_with_errors(journal, errors):
-    write_files(journal.directory, dict.fromkeys(["art/café.png", "data", "README.md", "main.c", "in.mp4"], ""))
-    command = msgspec.structs.replace(add(journal, 1), sources=(Source(b"in.mp4", None, 0o644, 0, is_shared=False),))
-    save_outcome(journal, command, "task", (b"", errors.encode(), []), overwrites=False)
+def test_a_result_of_0_8_0_is_saved_with_its_executable_bit(journal):
+    value = (b"text", b"", [(b"out/run", b"x", True)])
+
+    save_outcome(journal, Judge(journal), add(journal, 1), "task", value, overwrites=False)
+
+    assert os.access(journal.directory / "out/run", os.X_OK)
+    assert journal.open_output(journal.find_next(0)).read() == b"text"
 
 
-@pytest.mark.parametrize(
-    ("errors", "path"),
-    [
-        ("cat: data: No such file or directory", "data"),
-        ("ls: cannot access \u2018data\u2019: No such file or directory", "data"),
-        ("[WARNING] Could not fetch resource art/café.png: replacing image with description", "art/café.png"),
-        ("started\nWarning: can't open ./README.md.\nfinished", "README.md"),
-        ("LaTeX Warning: File `art/café.png' not found on input line 3.", "art/café.png"),
-        ("find: \u2018art/\u2019: No such file or directory", "art"),
-        ("main.c:42: warning: cannot open README.md, so there is no help", "README.md"),
-    ],
-)
-def test_a_complaint_about_a_file_that_only_the_user_has_is_a_failure(journal, errors, path):
-    with pytest.raises(OutputRefused, match=f"add --read '?{path}"):
-        save_with_errors(journal, errors)
+@pytest.mark.parametrize("target", [b"/etc/passwd", b"../../elsewhere/kept", b"../notes", b".hidden", b"a/../b", b""])
+def test_a_link_leads_only_to_the_commands_own_files(journal, target):
+    with pytest.raises(OutputRefused):
+        save_entries(journal, add(journal, 1), [Output(b"out/link", stat.S_IFLNK, target)])
 
 
-def test_a_complaint_about_a_new_file_in_a_directory_that_only_the_user_has_is_a_failure(journal):
-    with pytest.raises(OutputRefused, match="add --files art"):
-        save_with_errors(journal, "tee: art/new: No such file or directory")
+def test_an_output_has_no_special_bits_and_a_replaced_file_stays_private(journal):
+    (journal.directory / "out/mine").chmod(0o600)
+    entries = [Output(b"out/run", stat.S_IFREG | 0o6755), Output(b"out/mine", stat.S_IFREG | 0o644)]
+
+    save_entries(journal, add(journal, 1), entries, overwrites=True)
+
+    assert [(journal.directory / name).stat().st_mode & 0o7777 for name in ("out/run", "out/mine")] == [0o755, 0o600]
 
 
-@pytest.mark.parametrize(
-    "errors",
-    [
-        "see README.md\ncould not use the GPU",
-        "could not find any data",
-        "main.c:42: warning: could not use AVX2, falling back",
-        "Could not find a GPU, using the CPU; see README.md",
-        "cannot open ../optional.cfg, and cannot open none/optional.cfg",
-        "cannot decode a frame of in.mp4",
-        "cannot stat out/mine, or ./out",
-        "cannot open other.txt, /etc/passwd or ./",
-    ],
-)
-def test_other_error_output_is_no_failure(journal, errors):
-    save_with_errors(journal, errors)
+def test_a_command_deletes_only_its_own_input_and_only_with_overwrite(journal):
+    command = add(journal, 1, owns_input=True)
+    for path, overwrites in ((b"out/mine", True), (b"out/input", False)):
+        with pytest.raises(OutputRefused, match="it deletes"):
+            save_entries(journal, command, [Output(path, DELETED)], overwrites=overwrites)
 
-    assert journal.find_next(0).errors == errors.encode()
+    save_entries(journal, command, [Output(b"out/input", DELETED)], overwrites=True)
+
+    assert os.listdir(journal.directory / "out") == ["mine"]
+
+
+def test_an_input_that_the_user_has_edited_meanwhile_is_kept(journal):
+    command = add(journal, 1, owns_input=True)
+    os.utime(journal.directory / "out/input", ns=(0, command.planned_ns + 1))
+
+    with pytest.raises(OutputRefused, match="has changed since"):
+        save(journal, command, {b"out/input": b"new"}, overwrites=True)
+
+
+def test_commands_may_build_the_same_index(journal):
+    trace = Trace([(Miss.PATH, b"out/index")])
+
+    for number in (1, 2):
+        save_entries(journal, add(journal, number), [Output(b"out/index", FILE, b"x")], trace=trace)
+
+    assert journal.count() == (2, 2, 0)
+
+
+def test_a_lost_output_is_refused_and_leaves_nothing(journal):
+    def stream():
+        raise ApiError("not_found", "block was not found", status=404)
+
+    outcome = Outcome(entries=[Output(b"out/new/small", FILE, b"x"), Output(b"out/new/large", FILE, 0)])
+    value = (msgspec.msgpack.encode(outcome), [ReceivedFile("large", 1, stream)])
+    before = read_files(journal.directory)
+
+    with pytest.raises(OutputRefused, match="has lost"):
+        save_outcome(journal, Judge(journal), add(journal, 1), "task", value, overwrites=False)
+
+    assert read_files(journal.directory) == before
+
+
+@pytest.mark.parametrize(("moment", "expected"), [("record_success", []), ("finish_parts", ["a", "b"])])
+def test_the_next_run_completes_or_removes_what_a_killed_one_was_saving(journal, moment, expected):
+    program = f"""if True:
+        import os, pathlib
+        from tests.swarm.apps.each.test_saving import Journal, add, save
+        journal = Journal(pathlib.Path({str(journal.directory)!r}))
+        journal.{moment} = lambda *_: os._exit(9)
+        save(journal, add(journal, 1), {{b"out/a": b"a", b"out/b": b"b"}})
+    """
+    assert subprocess.run([sys.executable, "-c", program], cwd=PROJECT, check=False).returncode == 9
+
+    Journal(journal.directory).close()
+
+    assert sorted(os.listdir(journal.directory / "out")) == [*expected, "input", "mine"]

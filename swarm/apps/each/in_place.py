@@ -1,0 +1,258 @@
+"""The commands that run in the working directory itself, as under GNU parallel."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import queue
+import select
+import signal
+import subprocess
+import threading
+import time
+from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from pathlib import Path
+from typing import IO, Final, NamedTuple
+
+import attrs
+import psutil
+
+from swarm.apps.each.formats import SHELL, Command, Content, Trace, compute_digest, describe_exit, stamp_path
+from swarm.apps.each.journal import ANY_STAMP, Journal, Success
+from swarm.apps.each.templates import VARIABLES, Template, expand, find_shell, match_pattern
+from swarm.apps.functions.privacy.variables import is_login_variable, is_terminal_variable
+from swarm.content.environment import CHECKPOINT_VARIABLE
+from swarm.content.serialization.files import File
+from swarm.errors import SwarmError
+from swarm.system.process.retention import delete_tree
+
+#: A larger standard output waits in a file.
+_MAX_INLINE_BYTES: Final = 64_000
+_MAX_ERROR_BYTES: Final = 10_000_000
+_INTERVAL_S: Final = 0.05
+#: A command gets this long to clean up after SIGTERM.
+_GRACE_S: Final = 1.0
+
+
+@attrs.frozen(kw_only=True)
+class Limits:
+    """How commands run.
+
+    Attributes:
+        slots: The variables of each of the commands that run at once.
+    """
+
+    slots: Sequence[Mapping[str, str]]
+    timeout_s: float
+    attempts: int
+    has_checkpoint: bool
+
+
+class _Ending(NamedTuple):
+    failure: str | None
+    success: Success
+
+
+def list_settings() -> list[tuple[str, str]]:
+    """Return the variables on which a command on this machine may depend. A new terminal has the same ones."""
+    return sorted(one for one in os.environ.items() if not (is_login_variable(one[0]) or is_terminal_variable(one[0])))
+
+
+class Runner:
+    """The planner and the runner of one line's commands."""
+
+    def __init__(self, template: Template, journal: Journal, limits: Limits) -> None:
+        self._template: Final = template
+        self._journal: Final = journal
+        self._limits: Final = limits
+        self._version: Final = compute_digest(list_settings())
+        self._shell: Final = find_shell()
+        self._free: Final[queue.SimpleQueue[dict[bytes, bytes]]] = queue.SimpleQueue()
+        for variables in limits.slots:
+            self._free.put({**os.environb, **{name.encode(): value.encode() for name, value in variables.items()}})
+        self._is_stopping: Final = threading.Event()
+
+    def build_command(self, argument: str, number: int) -> Command:
+        values = self._template.list_values(argument, number)
+        return Command(
+            number=number,
+            argument=os.fsencode(argument),
+            slot=self._template.name_slot(argument, number, is_repeated=self._journal.has_argument(argument)),
+            version=self._version,
+            script=os.fsencode(self._template.build_script(values, is_path=os.path.lexists(argument))),
+            variables={VARIABLES[name].encode(): os.fsencode(value) for name, value in values.items()},
+            shell=SHELL,
+        )
+
+    def run(self, commands: Iterable[Command]) -> Generator[None]:
+        """Run commands, and yield whenever the journal has another one. If this is interrupted, they are stopped."""
+        running: dict[Future[_Ending], Command] = {}
+        finished: queue.SimpleQueue[Future[_Ending]] = queue.SimpleQueue()
+        pool = ThreadPoolExecutor(len(self._limits.slots))
+        try:
+            for command in commands:
+                running[future := pool.submit(self._run_attempts, command)] = command
+                future.add_done_callback(finished.put)
+                if len(running) >= 2 * len(self._limits.slots):
+                    self._record(running, finished.get())
+                    yield
+            while running:
+                self._record(running, finished.get())
+                yield
+        finally:
+            self._is_stopping.set()
+            pool.shutdown(cancel_futures=True)
+            for future in list(running):
+                if not (future.cancelled() or future.exception()):
+                    self._record(running, future)
+
+    def _record(self, running: dict[Future[_Ending], Command], future: Future[_Ending]) -> None:
+        command = running[future]
+        failure, success = future.result()
+        if failure is None:
+            self._journal.record_success(command, success, {})
+        else:
+            self._journal.record_end(command, failure, success.errors, success.output)
+        del running[future]
+
+    def _run_attempts(self, command: Command) -> _Ending:
+        checkpoint = self._journal.home / f"{command.slot}.checkpoint"
+        own = self._free.get()
+        try:
+            variables = own | command.variables
+            if self._limits.has_checkpoint:
+                checkpoint.mkdir(exist_ok=True)
+                variables[CHECKPOINT_VARIABLE.encode()] = bytes(checkpoint)
+            before = self._stamp_named(command)
+            for _ in range(self._limits.attempts):
+                failure, output, errors = self._run_once(command, variables)
+                if failure is None or self._is_stopping.is_set():
+                    break
+        finally:
+            self._free.put(own)
+        if self._limits.has_checkpoint and not (failure and self._is_stopping.is_set()):
+            delete_tree(checkpoint)
+        # Other commands may change a file that this one has changed, as with >> log.
+        stamps = {
+            os.fsencode(path): stamp
+            if stamp == before.get(path) or path == os.fsdecode(command.argument)
+            else ANY_STAMP
+            for path, stamp in self._stamp_named(command).items()
+        }
+        return _Ending(failure, Success("", output, errors, Trace(stamps=stamps, is_volatile=True)))
+
+    def _stamp_named(self, command: Command) -> dict[str, str]:
+        """Return the stamps of the files that a command names. If one changes, a repeated run does not skip it."""
+        template = self._template
+        argument = os.fsdecode(command.argument)
+        values = template.list_values(argument, command.number)
+        words = (*template.programs, *template.arguments, *template.targets)
+        paths = {argument, *(expand(os.path.expanduser(word), values) for word in words)}
+        paths.update(path for pattern in template.patterns for path in match_pattern(pattern, values))
+        return {path: stamp_path(path) for path in paths if os.path.isfile(path)}
+
+    def _run_once(self, command: Command, variables: Mapping[bytes, bytes]) -> tuple[str | None, Content, bytes]:
+        """Return the cause of a command's failure, its standard output and its error output."""
+        if self._is_stopping.is_set():
+            return "cancelled", b"", b""
+        deadline = time.monotonic() + self._limits.timeout_s
+        streams = _Streams(self._journal.scratch / f"{command.number}.out")
+        with subprocess.Popen(
+            command.list_arguments(),
+            executable=self._shell,
+            bufsize=0,
+            env=variables,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
+            start_new_session=True,
+        ) as process:
+            has_ended = False
+            try:
+                for _ in streams.follow(process):
+                    if self._is_stopping.is_set() or time.monotonic() > deadline:
+                        break
+                else:
+                    has_ended = True
+            finally:
+                if not has_ended:
+                    _stop_group(process)
+        output, errors = streams.finish()
+        if not has_ended:
+            return "cancelled" if self._is_stopping.is_set() else "it has exceeded --timeout", output, errors
+        return describe_exit(process.returncode), output, errors
+
+
+class _Streams:
+    """What a command prints. It goes through pipes, because a program may ignore that a file's disk is full."""
+
+    def __init__(self, path: Path) -> None:
+        self._path: Final = path
+        self._file: IO[bytes] | None = None
+        self._output: Final = bytearray()
+        self._errors: Final = bytearray()
+
+    def follow(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
+        """Read until all of a command's processes have ended, and yield at short intervals."""
+        assert process.stdout and process.stderr  # noqa: S101, PT018 -- both are pipes
+        buffers = {process.stdout.fileno(): self._output, process.stderr.fileno(): self._errors}
+        poller = select.poll()
+        for descriptor in buffers:
+            poller.register(descriptor, select.POLLIN)
+        while buffers:
+            for descriptor, _ in poller.poll(1000 * _INTERVAL_S):
+                buffers[descriptor] += (data := os.read(descriptor, _MAX_INLINE_BYTES))
+                if not data:
+                    poller.unregister(descriptor)
+                    del buffers[descriptor]
+            del self._errors[:-_MAX_ERROR_BYTES]
+            if len(self._output) > _MAX_INLINE_BYTES:
+                self._write()
+            yield
+        pause_s = 0.0
+        while process.poll() is None or _has_members(process.pid):
+            time.sleep(pause_s)
+            pause_s = min(_INTERVAL_S, 2 * pause_s + 0.0001)
+            yield
+
+    def finish(self) -> tuple[Content, bytes]:
+        if self._file is None:
+            return bytes(self._output), bytes(self._errors)
+        self._write()
+        self._file.close()
+        return File(self._path), bytes(self._errors)
+
+    def _write(self) -> None:
+        try:
+            self._file = self._file or self._path.open("wb")
+            self._file.write(self._output)
+            self._file.flush()
+        except OSError as exc:
+            hint = "make room there, or set XDG_CACHE_HOME to another disk"
+            raise SwarmError(
+                f"cannot keep a command's output in {self._path.parent}: {exc.strerror}", hint=hint
+            ) from exc
+        self._output.clear()
+
+
+def _has_members(group: int) -> bool:
+    """Return whether a process group has processes that run. A daemon leaves its group, so nothing waits for it."""
+    try:
+        os.killpg(group, 0)
+    except OSError:
+        return False
+    for process in psutil.process_iter():  # in a container, nothing may reap the ones that have ended
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getpgid(process.pid) == group and process.status() != psutil.STATUS_ZOMBIE:
+                return True
+    return False
+
+
+def _stop_group(process: subprocess.Popen[bytes]) -> None:
+    deadline = time.monotonic() + _GRACE_S
+    with contextlib.suppress(OSError):  # it has ended
+        os.killpg(process.pid, signal.SIGTERM)
+        while time.monotonic() < deadline and (process.poll() is None or _has_members(process.pid)):
+            time.sleep(_INTERVAL_S)
+        os.killpg(process.pid, signal.SIGKILL)
