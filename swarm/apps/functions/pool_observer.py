@@ -11,7 +11,7 @@ import os
 import pkgutil
 import posix
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,7 +23,7 @@ from swarm.apps.functions.supervisor.memory import Role
 from swarm.apps.functions.supervisor.roles import add_role, assign_role, assign_roles
 from swarm.apps.functions.supervisor.surroundings import Surroundings, Zone
 from swarm.apps.functions.wrappers import Wrapper, find_caller
-from swarm.content.environment import HOME, TEMPORARY, EnvironmentReport, Kind
+from swarm.content.environment import HOME, TEMPORARY, Kind
 
 #: The findings that the pool compares with its machine. The others help to move a drop-in's calls.
 _COMPARED_KINDS: Final = frozenset(
@@ -46,7 +46,6 @@ class PoolObserver(Observer):
         self._surroundings: Final = Surroundings(code, None, None, ignored)
         self._supervisor: Final = Supervisor(self._surroundings)
         self._directory: bytes | None = None
-        self._is_idle = False
 
     @contextlib.contextmanager
     def watch_function(self) -> Iterator[None]:
@@ -59,12 +58,6 @@ class PoolObserver(Observer):
             yield
         finally:
             self._supervisor.swap_role(Role.WORKER)
-
-    def report(self, *, has_failed: bool, returned: Collection[bytes] = ()) -> EnvironmentReport:
-        state = self._supervisor.state
-        self._is_idle = not state.has_events  # asking the supervisor would take longer than a trivial call
-        state.has_events = False
-        return super().report(has_failed=has_failed, returned=returned)
 
     def _watch_functions(self) -> list[Wrapper]:
         assign_roles(self._supervisor, self._surroundings.libraries, ())
@@ -101,11 +94,15 @@ class PoolObserver(Observer):
         return any(f"{self._surroundings.shorten(path)}/".startswith(f"{name}/") for path in paths)
 
     def _find_written(self) -> list[str]:
-        return [] if self._is_idle else super()._find_written()
+        if not self._supervisor.state.has_written:
+            return []
+        self._supervisor.state.has_written = False
+        return super()._find_written()
 
     def _collect(self, *, has_failed: bool) -> list[tuple[str, str]]:
-        if self._is_idle:
+        if not self._supervisor.state.has_events:  # asking the supervisor takes longer than a trivial call
             return []
+        self._supervisor.state.has_events = False
         findings, _ = self._supervisor.end_task()
         for kind, name, _ in findings:
             # Programs look for optional settings and caches there, as Git does for ~/.gitconfig.

@@ -21,6 +21,7 @@ from swarm.apps.functions.file_events import UNOBSERVED, Operation
 from swarm.apps.functions.file_recorder import FileRecorder
 from swarm.apps.functions.in_place import InPlace, refuse_import
 from swarm.apps.functions.reporter import Reporter, encode_observation, find_inquirer
+from swarm.apps.functions.supervisor import fetches  # noqa: F401 -- a keeper then imports it once for all supervisors
 from swarm.apps.functions.supervisor.client import Supervisor
 from swarm.apps.functions.supervisor.memory import Role
 from swarm.apps.functions.supervisor.roles import assign_role, assign_roles

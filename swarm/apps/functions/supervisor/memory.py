@@ -35,7 +35,7 @@ class State(ctypes.Structure):
         is_guarded: A fork of the program would not do that again, so it must not change the user's data.
         is_stopped: The call has been stopped, and the process can have no further lasting effect.
         has_handles: Calls have opened files or connections through which later ones may have lasting effects.
-        has_written: A process that fetches files has changed some path. Until then, calls leave nothing to find.
+        has_written: The process has changed some path. Until then, calls leave nothing to find.
         is_undoing: The view is recording or undoing changes, so its files must not be updated.
         has_forked: The running call has started a thread or a process.
         has_events: A system call has been recorded since the process last reset this.

@@ -20,7 +20,6 @@ from swarm.apps.functions.file_events import READING, WRITING_FLAGS, Operation, 
 from swarm.apps.functions.programs import PYTHON
 from swarm.apps.functions.supervisor.commands import Commands
 from swarm.apps.functions.supervisor.disks import Disks
-from swarm.apps.functions.supervisor.fetches import Fetches
 from swarm.apps.functions.supervisor.files import Event, Files, Uses
 from swarm.apps.functions.supervisor.interpreters import iter_interpreters
 from swarm.apps.functions.supervisor.jobs import Jobs
@@ -72,7 +71,10 @@ class Server:
         self._statuses: Final = Statuses()
         self._commands: Final = Commands(surroundings, self._record, self._statuses.note_script)
         self._sockets: Final = Sockets(surroundings, self._record)
-        self._fetches: Final = Fetches(surroundings, self._record, self._list_open)
+        if surroundings.is_fetching:
+            from swarm.apps.functions.supervisor.fetches import Fetches  # every other sandbox starts 10 ms sooner
+
+            self._fetches: Final = Fetches(surroundings, self._record, self._list_open)
         self._resolve_directory: Final = functools.lru_cache(10_000)(_resolve_directory)
         self._stopped_at: float | None = None
         self._originals: Final = surroundings.prefix + ORIGINALS_LAYER if surroundings.is_fetching else None
@@ -281,6 +283,8 @@ class Server:
             return
         self._files.note_bytecode(operation, path, may_be_import=is_command or is_library)
         events = _list_events(stop, name, operand, path, is_library=is_library)
+        if events[0].operation not in READING and not self._surroundings.is_fetching:  # fetches has its own rule
+            self._memory.state.has_written = True
         self._note_copy(stop, name, events[0], is_command=is_command)
         for event in events:
             if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
