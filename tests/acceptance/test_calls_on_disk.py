@@ -68,7 +68,7 @@ def submit(lab):
         def submit(name, *arguments, labels=()):
             code = SentCode(bundle=bundle, location=Location("job", name), is_on_disk=True)
             encoded = msgspec.json.encode([arguments, {}]).decode()
-            spec = msgspec.to_builtins(Call(function="job.f", number=len(futures), arguments=encoded, code=code))
+            spec = msgspec.to_builtins(Call(function=f"disk.{name}", number=len(futures), arguments=encoded, code=code))
             requires = Requires(labels=(SUPERVISED_LABEL, *labels))
             new = NewTask(kind=CODE_KIND, spec=spec, max_attempts=1, requires=requires)
             futures.append(pool.get_future(*client.submit([new], job=pool.job).tasks))
@@ -100,6 +100,6 @@ def test_fault_of_a_worker_costs_no_attempt_while_there_is_another(lab, submit):
     assert (error.reason, "its disk is full; fix that" in str(error)) == ("worker_fault", True)
 
     lab.start_worker("bare", "--accept-code", "--sandbox", "off", "--max-disk", "50MB", "--label", "bare")
-    for _ in range(4):
+    for _ in range(3):  # more failures would get the shared worker blamed
         assert result(submit("need", os.fspath(lab.home))) == os.fspath(lab.home)
     assert "--max-disk of 50" in str(failure(submit("fill", False, labels=["bare"])))

@@ -155,7 +155,7 @@ class GroupRun:
         if error.reason == WORKER_FAULT:
             if self.is_at_start or not self._is_automatic or self._is_compared:
                 raise error
-            self._leave_next()
+            self._is_stopped = True  # its pool sends the call again, with all of its attempts
             return
         may_retry = is_retryable(error.reason, None) if error.retryable is None else error.retryable
         is_final = not may_retry or self._attempt >= self._group.attempts

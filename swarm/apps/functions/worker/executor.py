@@ -39,6 +39,7 @@ from swarm.apps.functions.worker.python_downloads import PythonDownloads, list_d
 from swarm.apps.functions.worker.pythons import BASE_PYTHON, Python, list_installed_versions
 from swarm.apps.functions.worker.relay import Relay, RelayCapture, send_live_output
 from swarm.apps.functions.worker.sandbox import GPU, NETWORK, Sandbox, can_supervise_without_sandbox
+from swarm.content.call_reports import WORKER_FAULT
 from swarm.content.calls import IN_PLACE_LABEL, ISOLATED_LABEL, SUPERVISED_LABEL, Call, SentCode
 from swarm.content.environment import GPU_VARIABLE, OWN_PYTHON, PYTHON_LABEL_PREFIX, THREAD_VARIABLES
 from swarm.content.installed import Installation, read_installation
@@ -337,6 +338,8 @@ class CodeExecutor(FunctionExecutor):
                 await trio.sleep(delay_s)
         except TaskFailed as exc:
             if child.is_running:  # otherwise, its files were being deleted
+                if exc.reason != WORKER_FAULT:  # an earlier call may have left the directory that is unreadable
+                    exc.retryable = True
                 child.failure = exc
                 watch.kill_offender(child, exc.detail)
                 await self._children.end_idle([child])
