@@ -104,6 +104,7 @@ OPTIONAL: Final = {
     "multiprocessing.sharedctypes": "rebuild_ctype._wrapper",
     "numpy._core.numeric": "_frombuffer",
     "pandas": "DatetimeIndex._freq",
+    "sklearn": "_config._global_config",
     "ssl": "_create_unverified_context",
     "typing": "_TypedDict",
     "typing_extensions": "_TypedDict",
