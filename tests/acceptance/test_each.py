@@ -1,7 +1,6 @@
 """``swarm each`` with directories of the commands' own, on the local swarm and on a sandboxed worker."""
 
 import gzip
-import itertools
 import os
 import shutil
 import sqlite3
@@ -128,7 +127,7 @@ def test_outputs_replace_nothing_and_are_not_lost_in_silence(user):
     assert done.returncode == 4
     assert read_files(project) == before | {"out/same": b"x\n"}
     for cause in (
-        "it adds to out/same",
+        "add to out/same too",
         "cannot replace out/mine; add --overwrite",
         "cannot return own: add --files .",
         "cannot return stray.txt: add --files .",
@@ -199,14 +198,40 @@ def test_a_database_is_not_copied_without_its_log(local_user):
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 
-def test_a_cycle_of_links_is_an_error(local_user):
-    for name, other in itertools.permutations("abc", 2):
-        (local_user.directory / "project/tree" / name).mkdir(parents=True, exist_ok=True)
-        (local_user.directory / "project/tree" / name / other).symlink_to(f"../{other}")
+@in_either_place
+def test_a_copy_of_a_directory_has_its_links_and_its_gitignore(user):
+    project = user.directory / "project"
+    write_files(project, {"tree/lib/a.so.1": "x", "tree/.gitignore": "*.o"})
+    (project / "tree/lib/a.so").symlink_to("a.so.1")
+    (project / "tree/latest").symlink_to("lib")
 
-    done = each(local_user, "ls {}", "tree", "--attempts", "1", "--files", "out")
+    done = each(user, "mkdir out/new && cp -a {}/. out/new && find out/new -type l | sort", "tree", "--files", "out")
 
-    assert (done.returncode, "links to a directory that contains it" in done.stderr) == (4, True), done.stderr
+    assert (done.returncode, done.stdout.split()) == (0, ["out/new/latest", "out/new/lib/a.so"]), done.stderr
+    assert read_files(project / "out/new") == read_files(project / "tree")
+
+
+@pytest.mark.sandbox
+def test_a_pattern_matches_the_inputs_too_and_never_sends_a_secret(caller, lab):
+    files = {f"s_{name}.txt": "x\n" for name in "abc"} | {"s_c.token": "planted-token-value"}
+    line = {"BASH_FUNC_count%%": "() { wc -l; }"}
+
+    done = each(caller, "cat s_*.txt | count; : {}", *list(files)[:3], "--read", "{.}.*", "-j1", files=files, **line)
+
+    assert (done.returncode, done.stdout) == (0, "3\n3\n3\n"), done.stderr
+    assert not is_stored("planted-token-value", lab.worker.data)
+
+
+@pytest.mark.sandbox
+def test_earlier_outputs_are_seen_by_a_guard_and_are_never_left_in_silence(caller, lab):
+    line = "[ -e out/{}.kept ] || cp {} out/{}.kept; rm -f out/{}.a?; split -l1 {} out/{}."
+    arguments = [line, "a", "--files", "out", "--overwrite"]
+
+    first = each(caller, *arguments, files={"a": "1\n2\n", "out/a.kept": "mine"})
+    second = each(caller, *arguments, files={"a": "3\n"})
+
+    assert (first.returncode, (caller.directory / "project/out/a.kept").read_text()) == (0, "mine"), first.stderr
+    assert (second.returncode, "out/a.ab" in second.stderr) == (4, True), second.stderr
 
 
 #: Each script exits with 0 although it lacks something, or has an effect that cannot be returned.
@@ -222,6 +247,7 @@ GAPS = {
     "rm $0": "cannot delete",
     "echo $UNIT": "add --env UNIT",
     "cat .netrc; :": "is private",
+    "cp -p $0 $TMPDIR/old; tr c C < $TMPDIR/old > $0; touch -r $TMPDIR/old $0; exit": "cannot return",
 }
 
 
@@ -325,8 +351,11 @@ def test_a_command_runs_again_once_the_user_has_a_file_that_it_has_looked_for(ca
 
     first = each(caller, *arguments, files={"price.sh": "cat rates 2>&- || echo 10"})
     second = each(caller, *arguments, files={"rates": "12"})
+    with caller.record_jobs() as jobs:
+        accepted = each(caller, *arguments, "--accept-gaps")
 
     assert (first.stdout, second.returncode, "add --read rates" in second.stderr) == ("10\n", 4, True)
+    assert (accepted.stdout, jobs) == ("10\n", [])
 
 
 @in_either_place
@@ -514,5 +543,5 @@ def test_dry_run_lists_the_commands_of_standard_input_and_sends_nothing(caller, 
         done = each(caller, "gzip -k", "--dry-run", "--read", "ref", files={"typed": "12345", "ref": "123"})
 
     assert (done.stdout, jobs) == ("gzip -k typed\n", [])
-    assert "1 input file (5 bytes)" in done.stderr
+    assert "1 path (5 bytes)" in done.stderr
     assert "ref (3 bytes)" in done.stderr

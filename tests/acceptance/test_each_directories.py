@@ -11,7 +11,7 @@ LIST = "cd data && find -L . -type f | sort | xargs; : {}"
 
 @pytest.fixture
 def data(caller, lab):
-    files = {"data/v1/a.csv": "", "data/.DS_Store": "", "data/.gitignore": "*", "private/diary.txt": "dear diary"}
+    files = {"data/v1/a.csv": "", "data/.DS_Store": "", "private/diary.txt": "dear diary"}
     write_files(caller.directory / "project", files)
     return caller.directory / "project/data"
 
@@ -43,10 +43,13 @@ def test_a_hidden_file_is_a_gap_unless_it_is_named(caller, lab, data, inputs):
     assert (accepted.stdout, named.stdout) == ("./v1/a.csv\n", "./.bash_history ./v1/a.csv\n"), named.stderr
 
 
-def test_a_file_of_git_is_a_gap_if_the_command_looks_for_it(caller, data):
-    done = each(caller, "test -f {}/.gitignore; echo $?", "data")
+def test_a_directory_is_not_moved_without_its_hidden_files(caller, data):
+    (data / ".htaccess").touch()
 
-    assert (done.returncode, "--read '{}/.gitignore'" in done.stderr) == (4, True)
+    done = each(caller, "mv {} moved", "data", "--files", ".", "--overwrite")
+
+    assert (done.returncode, "did not get data/." in done.stderr) == (4, True), done.stderr
+    assert (data / "v1/a.csv").exists()
 
 
 def test_a_checkouts_history_is_sent_only_if_it_is_named(caller, data):

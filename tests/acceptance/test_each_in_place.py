@@ -35,6 +35,13 @@ def test_a_repeated_run_completes_a_failed_one_and_prints_everything(caller):
     assert (caller.directory / "project/log").read_text().split() == list("abcbc")
 
 
+def test_a_new_input_with_an_earlier_name_is_not_skipped(caller):
+    first = each(caller, "grep x {} && rm {}", "a", "b", files={"a": "x1\n", "b": ""})
+    second = each(caller, "grep x {} && rm {}", "a", "b", files={"a": "x2\n"})
+
+    assert (first.stdout, second.stdout) == ("x1\n", "x2\n")
+
+
 def test_an_interruption_stops_the_commands_and_keeps_their_checkpoints(caller):
     project = caller.directory / "project"
     project.mkdir()
@@ -55,7 +62,7 @@ def test_a_command_has_its_attempts_its_timeout_and_its_threads(caller):
 
     done = each(caller, line, "slow", "bad", "--attempts", "2", "--timeout", "1s", "--cores", "2", "-j4")
 
-    assert ("slow: it has exceeded --timeout" in done.stderr, "bad: exit code 1" in done.stderr) == (True, True)
+    assert ("slow: it exceeded --timeout" in done.stderr, "bad: exit code 1" in done.stderr) == (True, True)
     assert read_files(caller.directory / "project") == dict.fromkeys(("slow", "bad"), b"2 all\n2 all\n")
 
 

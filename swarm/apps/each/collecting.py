@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from swarm.apps.each import FUNCTION_NAME
 from swarm.apps.each.formats import Command
 from swarm.apps.each.gaps import Names, decode_names
 from swarm.apps.each.jobs import CommandRoute
@@ -18,7 +17,7 @@ from swarm.apps.each.journal import Journal
 from swarm.apps.functions.pool.futures import CallFuture
 from swarm.client.results import Result
 from swarm.content.call_groups import split_arguments
-from swarm.content.calls import CODE_KIND, Call
+from swarm.content.calls import CODE_KIND, COMMAND_FUNCTION, Call
 from swarm.content.serialization.codec import Codec
 from swarm.errors import ConfigurationError, MalformedInput
 from swarm.model import TERMINAL, Cid, JobId, Status
@@ -92,7 +91,7 @@ class Collector:
                 self._awaited.add(view.id)
 
     def _decode(self, view: TaskView) -> list[Command]:
-        if view.kind != CODE_KIND or view.spec.get("function") != FUNCTION_NAME:
+        if view.kind != CODE_KIND or view.spec.get("function") != COMMAND_FUNCTION:
             raise ConfigurationError(
                 "--into is only for a job that swarm each has sent to workers", hint="for other jobs, use -o FILE"
             )
@@ -113,7 +112,7 @@ class Collector:
     def _read(self, result: Result) -> Iterator[tuple[Command, object]]:
         """Yield the commands that a task has run. A group may leave some to later tasks."""
         commands = self._journal.list_members(result.task)
-        route = CommandRoute(name=FUNCTION_NAME, is_task=True, accepts_gaps=commands[0].accepts_gaps)
+        route = CommandRoute(name=COMMAND_FUNCTION, is_task=True, accepts_gaps=commands[0].accepts_gaps)
         outcomes: list[object]
         if result.group is not None:
             outcomes = route.read_group(result, CallFuture, self._client.stream_content)

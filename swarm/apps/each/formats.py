@@ -50,7 +50,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     argument: bytes
     #: Identifies the command across runs, and names a file of the journal.
     slot: Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
-    #: Changes with the command's files, programs and settings. That of 0.8.0 lacks the settings, which come last.
+    #: Changes with the command's files, programs and settings. It contains the two versions that 0.8.0 would give the
+    #: command, without and with ``--accept-gaps``.
     version: str
     script: bytes
     variables: dict[bytes, bytes]
@@ -91,7 +92,7 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Miss(enum.StrEnum):
-    """What a command has lacked. Paths are relative to its working directory."""
+    """What a command needed and did not get. Paths are relative to its working directory."""
 
     PATH = "path"
     #: A file that it has created in order to append to it, or to change a part of it.
@@ -103,8 +104,8 @@ class Miss(enum.StrEnum):
     PROGRAM = "program"
     MODULE = "module"
     VARIABLE = "variable"
-    #: These are gaps whatever the user has. The name describes the gap.
-    CERTAIN = "certain"
+    #: A gap that needs no comparison with the user's machine. The name describes it.
+    UNCONDITIONAL = "unconditional"
 
 
 class Trace(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -124,7 +125,7 @@ class Output(msgspec.Struct, frozen=True, array_like=True):
 
     path: bytes
     #: Its type and its permissions.
-    mode: int
+    mode: Annotated[int, msgspec.Meta(ge=0, lt=2**16)]
     #: A file's content or its index among the returned files, or a link's target.
     content: bytes | int = b""
     #: The modification time, if the command has set that.
@@ -160,12 +161,6 @@ def describe_exit(code: int) -> str | None:
     if not code:
         return None
     return f"exit code {code}" if code > 0 else f"killed by signal {-code}"
-
-
-def read_umask() -> int:
-    umask = os.umask(0o077)
-    os.umask(umask)
-    return umask
 
 
 def compute_digest(value: object) -> str:

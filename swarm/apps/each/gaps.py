@@ -12,7 +12,7 @@ import re
 import shutil
 import zlib
 from collections.abc import Callable, Container, Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -75,6 +75,28 @@ def decode_names(data: bytes) -> Names:
     return msgspec.msgpack.decode(zlib.decompress(data), type=Names)
 
 
+class Gap(NamedTuple):
+    """A difference that could change a command's result.
+
+    Attributes:
+        text: Its description, and its remedy after a semicolon.
+        path: The path that the command has looked for.
+        is_workers: Another worker may not have it.
+    """
+
+    text: str
+    path: str | None = None
+    is_workers: bool = False
+
+
+def describe_gaps(gaps: Iterable[Gap]) -> list[str]:
+    """Describe one gap for each of the first remedies."""
+    texts: dict[str, str] = {}
+    for gap in gaps:
+        texts.setdefault(gap.text.partition("; ")[2] or gap.text, gap.text)
+    return list(texts.values())[:_MAX_GAPS]
+
+
 class Judge:
     """The judge of one run's traces.
 
@@ -89,69 +111,65 @@ class Judge:
         self._entries: Final[dict[str, list[tuple[int, str]]]] = {}
         self._stored: Final[dict[str, frozenset[bytes]]] = {}
 
-    def list_gaps(self, command: Command, trace: Trace, reproduced: Container[str] = ()) -> list[str]:
-        """Describe a command's first gaps, each with its remedy.
-
-        ``reproduced`` has the user's files that the command has produced by itself, so that it has not lacked them.
-        """
+    def list_gaps(self, command: Command, trace: Trace, written: Container[str] | None = None) -> list[Gap]:
+        """Return a command's gaps. ``written`` has its outputs, if it has succeeded."""
         if command.accepts_gaps:
             return []
-        gaps: dict[str, str] = {}
-        for gap in filter(None, self._judge(command, trace, reproduced)):
-            gaps.setdefault(gap.partition("; ")[2] or gap, gap)  # one for each remedy
-            if len(gaps) == _MAX_GAPS:
-                break
-        return list(gaps.values())
-
-    def _judge(self, command: Command, trace: Trace, reproduced: Container[str]) -> Iterator[str | None]:
+        gaps = []
         for miss, raw in trace.misses:
             name = os.fsdecode(raw)
-            if "\0" in name or (miss in (Miss.PATH, Miss.AMENDED) and name in reproduced):
-                continue
-            if miss in (Miss.PATH, Miss.AMENDED, Miss.DESTINATION):
-                yield self._judge_path(command, miss, os.path.normpath(name))
-            else:
-                yield self._judge_other(command, miss, name)
+            if miss not in (Miss.PATH, Miss.AMENDED, Miss.DESTINATION):
+                is_workers = miss not in (Miss.MODULE, Miss.VARIABLE)
+                gaps.append(Gap("" if "\0" in name else self._judge_other(command, miss, name), None, is_workers))
+            elif not os.path.isabs(name):
+                gaps.append(Gap(self._judge_path(command, miss, os.path.normpath(name)), name))
         for raw, checksums in trace.listed.items():
-            if b"\0" not in raw:
-                yield self._judge_listing(command, os.path.normpath(os.fsdecode(raw)), set(checksums))
+            if b"\0" not in raw and not os.path.isabs(raw):
+                directory = os.path.normpath(os.fsdecode(raw))
+                gaps.append(Gap(self._judge_listing(command, directory, set(checksums), written)))
+        return [gap for gap in gaps if gap.text]
 
-    def _judge_path(self, command: Command, miss: Miss, path: str) -> str | None:
+    def _judge_path(self, command: Command, miss: Miss, path: str) -> str:
         if not self._has(command, path):
-            return None
+            return ""
         shown = _show(command, path)
         if miss is Miss.DESTINATION and find_root(path, [".."]):
             return f"it writes to {shown}, which is outside the working directory"
         if miss is Miss.DESTINATION:
             return f"it writes to {shown}; add --files {quote(path)}"
+        writer = self._journal.find_writer(path)
+        if miss is Miss.AMENDED and writer and writer.is_in_run and writer.slot != command.slot:
+            return f"other commands add to {shown} too; print instead, and put > {shown} after the inputs"
         action = "adds to" if miss is Miss.AMENDED else "looks for"
         return f"it {action} {shown}{self._advise(command, path)}"
 
-    def _judge_other(self, command: Command, miss: Miss, name: str) -> str | None:
-        if miss is Miss.CERTAIN:
+    def _judge_other(self, command: Command, miss: Miss, name: str) -> str:
+        if miss is Miss.UNCONDITIONAL:
             return name
         if miss is Miss.VARIABLE:
             names = self._read_names(command)
             is_set = name in os.environ if names is None else os.fsencode(name) in names.variables
             is_own = name in MACHINE_VARIABLES or name in _SHELL_VARIABLES or is_terminal_variable(name)
-            return f"it reads the variable {name}; add --env {quote(name)}" if is_set and not is_own else None
+            return f"it reads the variable {name}; add --env {quote(name)}" if is_set and not is_own else ""
         if miss is Miss.MODULE:
             return self._judge_module(command, name)
         if locale := find_missed_locale(name):
             return f"its worker lacks the locale {locale}; to do without it, set LC_ALL={DEFAULT_LOCALE}"
         is_here = shutil.which(name) if miss is Miss.PROGRAM else os.path.exists(name)
-        return f"its worker lacks {quote(name)}, so install that there" if is_here else None
+        return f"its worker lacks {quote(name)}, so install that there" if is_here else ""
 
-    def _judge_module(self, command: Command, name: str) -> str | None:
+    def _judge_module(self, command: Command, name: str) -> str:
         directories = (os.path.dirname(os.fsdecode(source.path)) for source in command.sources)
         for directory in dict.fromkeys((*directories, "")):
             path = os.path.join(directory, name)
             for file, needed in ((f"{path}.py", f"{path}.py"), (f"{path}/__init__.py", path)):
                 if self._has(command, file):
                     return f"it imports {quote(name)}{self._advise(command, needed)}"
-        return None
+        return ""
 
-    def _judge_listing(self, command: Command, directory: str, checksums: Container[int]) -> str | None:
+    def _judge_listing(
+        self, command: Command, directory: str, checksums: Container[int], written: Container[str] | None
+    ) -> str:
         if directory not in self._entries:
             paths = (os.path.normpath(os.path.join(directory, name)) for name in self._list(command, directory))
             self._entries[directory] = [
@@ -159,13 +177,25 @@ class Judge:
             ]
         path = next((path for checksum, path in self._entries[directory] if checksum not in checksums), None)
         if path is None:
-            return None
+            return "" if written is None else self._judge_earlier(command, directory, checksums, written)
         gap = f"it lists {_show(command, directory)}, but lacks {_show(command, path)}"
         if os.path.basename(path).startswith("."):
             return gap + self._advise(command, path)
-        own = os.path.normpath(os.path.dirname(os.fsdecode(command.argument)))
-        alternative = ", or select its files with a pattern such as '{.}.*'" if own == directory else ""
-        return f"{gap}; add --read {_generalize(command, directory)}{alternative}"
+        is_own = directory == os.path.normpath(os.path.dirname(os.fsdecode(command.argument)))
+        pattern = "{.}.*" if is_own else os.path.normpath(f"{glob.escape(directory)}/{{/.}}.*")
+        alternative = f"  or, if it needs only its own files there, use --read {quote(pattern)}"
+        return f"{gap}; add --read {_generalize(command, directory)}\n{alternative}"
+
+    def _judge_earlier(
+        self, command: Command, directory: str, checksums: Container[int], written: Container[str]
+    ) -> str:
+        """Look for an output of the last run that the shell would still find, as with ``rm -f out/{}.*``."""
+        for path in sorted(self._journal.list_files(command)):
+            parent, name = os.path.split(path)
+            is_missed = (parent or ".") == directory and zlib.crc32(os.fsencode(name)) not in checksums
+            if is_missed and path not in written and self._has(command, path):
+                return f"it lists {quote(directory)}, but lacks its earlier output {quote(path)}; delete that"
+        return ""
 
     def _is_missed(self, path: str) -> bool:
         """Return whether a listing must have a path. This run's outputs appear at any time, even under GNU parallel."""

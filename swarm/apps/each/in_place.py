@@ -6,7 +6,6 @@ import contextlib
 import os
 import queue
 import select
-import signal
 import subprocess
 import threading
 import time
@@ -19,12 +18,11 @@ import attrs
 import psutil
 
 from swarm.apps.each.formats import SHELL, Command, Content, Trace, compute_digest, describe_exit, stamp_path
-from swarm.apps.each.journal import ANY_STAMP, Journal, Success
+from swarm.apps.each.journal import ANY_STAMP, Journal, Success, explain_full_cache
 from swarm.apps.each.templates import VARIABLES, Template, expand, find_shell, match_pattern
 from swarm.apps.functions.privacy.variables import is_login_variable, is_terminal_variable
 from swarm.content.environment import CHECKPOINT_VARIABLE
 from swarm.content.serialization.files import File
-from swarm.errors import SwarmError
 from swarm.system.process.retention import delete_tree
 
 #: A larger standard output waits in a file.
@@ -117,7 +115,9 @@ class Runner:
         del running[future]
 
     def _run_attempts(self, command: Command) -> _Ending:
-        checkpoint = self._journal.home / f"{command.slot}.checkpoint"
+        argument = os.fsdecode(command.argument)
+        input_stamp = os.path.isfile(argument) and stamp_path(argument)
+        checkpoint = self._journal.home / f"{compute_digest([command.slot, command.version, input_stamp])}.checkpoint"
         own = self._free.get()
         try:
             variables = own | command.variables
@@ -135,20 +135,18 @@ class Runner:
             delete_tree(checkpoint)
         # Other commands may change a file that this one has changed, as with >> log.
         stamps = {
-            os.fsencode(path): stamp
-            if stamp == before.get(path) or path == os.fsdecode(command.argument)
-            else ANY_STAMP
+            os.fsencode(path): stamp if stamp == before.get(path) else ANY_STAMP
             for path, stamp in self._stamp_named(command).items()
         }
+        stamps[command.argument] = stamp_path(argument)
         return _Ending(failure, Success("", output, errors, Trace(stamps=stamps, is_volatile=True)))
 
     def _stamp_named(self, command: Command) -> dict[str, str]:
         """Return the stamps of the files that a command names. If one changes, a repeated run does not skip it."""
         template = self._template
-        argument = os.fsdecode(command.argument)
-        values = template.list_values(argument, command.number)
+        values = template.list_values(os.fsdecode(command.argument), command.number)
         words = (*template.programs, *template.arguments, *template.targets)
-        paths = {argument, *(expand(os.path.expanduser(word), values) for word in words)}
+        paths = {expand(os.path.expanduser(word), values) for word in words}
         paths.update(path for pattern in template.patterns for path in match_pattern(pattern, values))
         return {path: stamp_path(path) for path in paths if os.path.isfile(path)}
 
@@ -177,10 +175,10 @@ class Runner:
                     has_ended = True
             finally:
                 if not has_ended:
-                    _stop_group(process)
+                    _stop_session(process.pid)
         output, errors = streams.finish()
         if not has_ended:
-            return "cancelled" if self._is_stopping.is_set() else "it has exceeded --timeout", output, errors
+            return "cancelled" if self._is_stopping.is_set() else "it exceeded --timeout", output, errors
         return describe_exit(process.returncode), output, errors
 
 
@@ -224,15 +222,10 @@ class _Streams:
         return File(self._path), bytes(self._errors)
 
     def _write(self) -> None:
-        try:
+        with explain_full_cache():
             self._file = self._file or self._path.open("wb")
             self._file.write(self._output)
             self._file.flush()
-        except OSError as exc:
-            hint = "make room there, or set XDG_CACHE_HOME to another disk"
-            raise SwarmError(
-                f"cannot keep a command's output in {self._path.parent}: {exc.strerror}", hint=hint
-            ) from exc
         self._output.clear()
 
 
@@ -249,10 +242,14 @@ def _has_members(group: int) -> bool:
     return False
 
 
-def _stop_group(process: subprocess.Popen[bytes]) -> None:
-    deadline = time.monotonic() + _GRACE_S
-    with contextlib.suppress(OSError):  # it has ended
-        os.killpg(process.pid, signal.SIGTERM)
-        while time.monotonic() < deadline and (process.poll() is None or _has_members(process.pid)):
-            time.sleep(_INTERVAL_S)
-        os.killpg(process.pid, signal.SIGKILL)
+def _stop_session(session: int) -> None:
+    """End all of a command's processes. Some, such as ``timeout``, have a group of their own."""
+    members = []
+    for process in psutil.process_iter():
+        with contextlib.suppress(OSError, psutil.Error):
+            if os.getsid(process.pid) == session:
+                process.terminate()
+                members.append(process)
+    for process in psutil.wait_procs(members, _GRACE_S)[1]:
+        with contextlib.suppress(psutil.Error):
+            process.kill()

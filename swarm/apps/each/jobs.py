@@ -16,7 +16,6 @@ from typing import Any, Final
 import attrs
 import msgspec
 
-from swarm.apps.each import FUNCTION_NAME
 from swarm.apps.each.formats import MISSING_PROGRAM, Command, Outcome
 from swarm.apps.each.planning import Plan
 from swarm.apps.each.running import CommandFailed, MissingProgram
@@ -39,7 +38,7 @@ from swarm.apps.programs.files.installed import send_installed
 from swarm.client.jobs.job_options import JobOptions
 from swarm.client.results import Result
 from swarm.content.call_reports import GAP
-from swarm.content.calls import CODE_KIND, SUPERVISED_LABEL, SentCode
+from swarm.content.calls import CODE_KIND, COMMAND_FUNCTION, SUPERVISED_LABEL, SentCode
 from swarm.content.environment import UNKNOWN_PROGRAM, Kind
 from swarm.content.locales import LOCALES_DIRECTORY
 from swarm.content.machines import describe_machine
@@ -100,7 +99,7 @@ class Job:
         self.id: Final = self._session.run.job
         self._calls: Final = CallBuilder(swarm.open_route, is_spot_checked=False)
         route = swarm.open_route(definition) if plan.options.is_local else self._send_programs()
-        route = attrs.evolve(route, name=FUNCTION_NAME, accepts_gaps=plan.options.accepts_gaps)
+        route = attrs.evolve(route, name=COMMAND_FUNCTION, accepts_gaps=plan.options.accepts_gaps)
         self._draft: Final = Draft(definition=definition, route=route, arguments=Encoded(data=b"", is_binary=False))
         swarm.prepare(self._draft, self._calls)
         # Otherwise, each command has a task, so that it can be paid, compared or resumed.
@@ -218,6 +217,6 @@ def describe_failure(future: CallFuture[Any]) -> tuple[str, Outcome] | None:
                 return cause, msgspec.msgpack.decode(error.args[1], type=Outcome)
             return cause, Outcome(errors=errors.encode(errors="replace"))
         if error.reason == Reason.RUN_TOO_LONG:
-            return "it has exceeded --timeout", Outcome()
+            return "it exceeded --timeout", Outcome()
         return f"{error.type_name or error.reason}: {error.message}", Outcome()
     return None

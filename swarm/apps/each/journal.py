@@ -15,6 +15,8 @@ from typing import IO, Any, Final, NamedTuple
 import msgspec
 
 from swarm.apps.each.formats import Command, Content, Trace, stamp_path
+from swarm.errors import SwarmError
+from swarm.system.files.disk_full import is_out_of_space
 from swarm.system.process.portable import lock_file
 from swarm.system.process.retention import delete_tree, has_expired, name_entry
 from swarm.system.process.xdg import get_xdg_home
@@ -37,6 +39,7 @@ CREATE TABLE IF NOT EXISTS files (path BLOB PRIMARY KEY, slot TEXT, argument BLO
 CREATE INDEX IF NOT EXISTS files_by_slot ON files (slot);
 CREATE TABLE IF NOT EXISTS detached (slot TEXT PRIMARY KEY, version TEXT, job TEXT);
 CREATE TABLE IF NOT EXISTS parts (run TEXT, temporary BLOB, path BLOB, replaced TEXT, is_ready INTEGER);
+CREATE INDEX IF NOT EXISTS parts_by_path ON parts (run, path);
 CREATE TEMP TABLE run (
     number INTEGER PRIMARY KEY, slot TEXT, version TEXT, argument BLOB, command BLOB,
     is_done INTEGER, failure TEXT, errors BLOB, output BLOB
@@ -84,6 +87,17 @@ def get_cache_directory() -> Path:
     return get_xdg_home("cache") / "task-swarm" / "each"
 
 
+@contextlib.contextmanager
+def explain_full_cache() -> Iterator[None]:
+    try:
+        yield
+    except (OSError, sqlite3.Error) as exc:
+        if not is_out_of_space(exc):
+            raise
+        hint = "make room there, or set XDG_CACHE_HOME to another disk"
+        raise SwarmError(f"no space is left for the commands' results in {get_cache_directory()}", hint=hint) from exc
+
+
 class Journal:
     """The journal of a directory. Its paths are relative to that.
 
@@ -102,7 +116,8 @@ class Journal:
             if has_expired(other, _KEPT_S):
                 delete_tree(other)
         self._db: Final = sqlite3.connect(self.home / "journal.sqlite", timeout=_BUSY_TIMEOUT_S, isolation_level=None)
-        self._db.executescript(_SCHEMA)
+        with explain_full_cache():
+            self._db.executescript(_SCHEMA)
         self._shared: Final[set[bytes]] = set()
         with self._write():  # no other run may see this one without its lock
             for scratch in self.home.glob("run-*"):
@@ -145,6 +160,10 @@ class Journal:
             if source.is_shared:
                 self._shared.add(source.path)
 
+    def restart(self) -> None:
+        """Let all of this run's commands wait."""
+        self._db.execute("UPDATE run SET is_done = 0")
+
     def count(self) -> tuple[int, int, int]:
         """Return the numbers of this run's commands: all, those that are done, and those of them that have failed."""
         return self._db.execute("SELECT count(*), count(nullif(is_done, 0)), count(failure) FROM run").fetchone()  # type: ignore[no-any-return]
@@ -158,7 +177,7 @@ class Journal:
 
     def find_unsaved(self, command: Command) -> int | None:
         """Return the number that this version of a command has in this run, unless it has succeeded."""
-        query = "SELECT number FROM run WHERE slot = ? AND instr(version, ?) = 1 AND (NOT is_done OR failure NOT NULL)"
+        query = "SELECT number FROM run WHERE slot = ? AND instr(version, ?) AND (NOT is_done OR failure NOT NULL)"
         row = self._find(query, command.slot, command.version)
         return None if row is None else int(row[0])
 
@@ -182,7 +201,7 @@ class Journal:
         """Return a command's trace if this version has succeeded, in any task or a given one, and has its files."""
         query = """
             SELECT file_count, trace FROM finished LEFT JOIN traces USING (slot)
-            WHERE slot = ? AND instr(?, version) = 1 AND task = coalesce(?, task)
+            WHERE slot = ? AND instr(?, version) AND task = coalesce(?, task)
         """
         if (row := self._find(query, command.slot, command.version, task)) is None:
             return None
@@ -245,7 +264,8 @@ class Journal:
                     target.unlink()
                 elif is_due and not os.listdir(target):
                     target.rmdir()
-        self._db.execute("DELETE FROM parts WHERE run = ?", (run,))
+        with explain_full_cache():
+            self._db.execute("DELETE FROM parts WHERE run = ?", (run,))
 
     def record_version(self, command: Command, version: str) -> None:
         self._db.execute("UPDATE finished SET version = ? WHERE slot = ?", (version, command.slot))
@@ -296,7 +316,7 @@ class Journal:
         """Return the jobs that may have results of the waiting commands."""
         query = """
             SELECT DISTINCT job FROM run JOIN detached USING (slot)
-            WHERE instr(run.version, detached.version) = 1 AND NOT is_done
+            WHERE instr(run.version, detached.version) AND NOT is_done
         """
         return [job for (job,) in self._db.execute(query)]
 
@@ -317,7 +337,7 @@ class Journal:
 
     @contextlib.contextmanager
     def _write(self) -> Iterator[None]:
-        with self._db:
+        with explain_full_cache(), self._db:
             self._db.execute("BEGIN IMMEDIATE")
             yield
 

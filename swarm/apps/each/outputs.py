@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +29,7 @@ class Outputs:
 
     Args:
         stamps: The paths that the workspace has now.
+        written: The paths that the command has opened for writing, as far as they are known.
         output: The file with the command's standard output.
         kept: A directory for large outputs, unless they may stay in the workspace until the next command.
 
@@ -36,7 +37,16 @@ class Outputs:
         files: The large outputs.
     """
 
-    def __init__(self, command: Command, workspace: Workspace, stamps: Stamps, output: str, kept: str | None) -> None:
+    def __init__(
+        self,
+        command: Command,
+        workspace: Workspace,
+        stamps: Stamps,
+        written: Container[str],
+        *,
+        output: str,
+        kept: str | None,
+    ) -> None:
         self.files: Final[list[File]] = []
         self._command: Final = command
         self._workspace: Final = workspace
@@ -46,18 +56,20 @@ class Outputs:
         self._room_bytes = _MAX_INLINE_BYTES
         self._roots: Final = list(map(os.fsdecode, command.roots))
         given = workspace.given
-        changed = sorted(path for path in stamps.keys() | given.keys() if stamps.get(path) != given.get(path))
+        paths = sorted(path for path in stamps.keys() | given.keys() if stamps.get(path) != given.get(path))
+        # A hard link changes only the last part of a stamp, and so does an edit that restores the file's time.
+        changed = [path for path in paths if path in written or stamps.get(path, ())[:3] != given.get(path, ())[:3]]
         self._parents: Final = set(map(os.path.dirname, changed))
         self._problems: Final = {path: self._check(path) for path in changed if not self._is_discarded(path)}
 
     def list_problems(self) -> Iterator[str]:
         """Describe the changes that cannot be returned."""
         for path, problem in self._problems.items():
-            is_deleted = path not in self._stamps
             is_directory = stat.S_ISDIR((self._stamps.get(path) or self._workspace.given[path])[0])
-            is_new_and_empty = path not in self._parents and path not in self._workspace.given
-            if problem and (not is_directory or (is_new_and_empty and find_root(path, [self._workspace.directory]))):
-                yield f"cannot {'delete' if is_deleted else 'return'} {quote(self._name(path))}: {problem}"
+            # The files within a directory have the same problem.
+            is_minor = is_directory and (path in self._parents or not find_root(path, [self._workspace.directory]))
+            if problem and not is_minor:
+                yield f"cannot {'return' if path in self._stamps else 'delete'} {quote(self._name(path))}: {problem}"
 
     def encode_success(self, errors: bytes, trace: Trace, started_ns: int) -> bytes:
         entries = [self._describe(path, started_ns) for path, problem in self._problems.items() if not problem]
@@ -65,7 +77,7 @@ class Outputs:
         marker = os.fsencode(self._workspace.prefix)
         texts = (one for one in (output, *(entry.content for entry in entries)) if isinstance(one, bytes))
         if marker and any(marker in text and b"\0" not in text for text in texts):  # as from realpath
-            trace.misses.append((Miss.CERTAIN, b"its output has the absolute path of a copy of your directory"))
+            trace.misses.append((Miss.UNCONDITIONAL, b"its output has the absolute path of a copy of your directory"))
         return msgspec.msgpack.encode(Outcome(output, b"" if self._command.is_compared else errors, entries, trace))
 
     def encode_failure(self, errors: bytes, trace: Trace) -> bytes:

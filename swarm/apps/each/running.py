@@ -99,7 +99,9 @@ class _Runner:
     def run(self, command: Command, uploads: Sequence[Path]) -> tuple[bytes, list[File]]:
         workspace = self._choose_workspace(command)
         variables = self._list_variables(command, workspace)
-        record = Record(Trace(is_volatile=bool(command.scratch)), None, set())
+        record = Record(
+            Trace([(Miss.UNCONDITIONAL, b"it was not observed")], is_volatile=bool(command.scratch)), None, set()
+        )
         stamps: Stamps | None = None
         try:
             started_ns = self._prepare(command, workspace, uploads)
@@ -108,9 +110,10 @@ class _Runner:
                 record = self._tracer.end(command, workspace)
             stamps = workspace.scan(record.changed)
             stamps.pop(self._output, None)
-            outputs = Outputs(command, workspace, stamps, self._output, None if self._checkpoint else self._temporary)
+            kept = None if self._checkpoint else self._temporary
+            outputs = Outputs(command, workspace, stamps, record.changed or (), output=self._output, kept=kept)
             errors = read_end(self._errors, MAX_ERROR_BYTES)
-            _check_success(command, code, errors, record, outputs)
+            errors += _check_success(command, code, errors, record, outputs)
             return outputs.encode_success(errors, record.trace, started_ns), outputs.files
         finally:
             if self._checkpoint is None:
@@ -171,7 +174,7 @@ class _Runner:
             errors = files.enter_context(open(self._errors, "wb"))
             inherited: list[int] = []
             if self._tracer is None:
-                inherited.append(files.enter_context(_wait_for_heirs()))
+                inherited.append(files.enter_context(_wait_for_descendants()))
             else:
                 self._tracer.begin(os.path.realpath(os.fsdecode(variables[b"TMPDIR"])))
             return subprocess.call(
@@ -204,7 +207,7 @@ def _set_locale(command: Command) -> None:
 
 
 @contextlib.contextmanager
-def _wait_for_heirs() -> Iterator[int]:
+def _wait_for_descendants() -> Iterator[int]:
     """Yield a descriptor, and then wait until all processes that have inherited it have ended."""
     reader, writer = os.pipe()
     with open(reader, "rb") as pipe:
@@ -215,7 +218,8 @@ def _wait_for_heirs() -> Iterator[int]:
         pipe.read()
 
 
-def _check_success(command: Command, code: int, errors: bytes, record: Record, outputs: Outputs) -> None:
+def _check_success(command: Command, code: int, errors: bytes, record: Record, outputs: Outputs) -> bytes:
+    """Raise the exception of a command that has failed. Otherwise, warn if ``--accept-gaps`` drops a file."""
     programs = [name for miss, name in record.trace.misses if miss is Miss.PROGRAM]
     if code == _NOT_FOUND and programs:
         raise MissingProgram(f"{quote(os.fsdecode(programs[0]))}: not found")
@@ -224,5 +228,9 @@ def _check_success(command: Command, code: int, errors: bytes, record: Record, o
     # Programs keep their own things in hidden files.
     left = (path for path in sorted(record.created) if "/." not in path and os.path.isfile(path))
     problems = itertools.chain(outputs.list_problems(), (f"{quote(path)} would stay on its worker" for path in left))
-    if not command.accepts_gaps and (cause := next(problems, None)):
+    if (cause := next(problems, None)) is None:
+        return b""
+    if not command.accepts_gaps:
         raise CommandFailed(cause, outputs.encode_failure(errors, record.trace))
+    record.trace.misses.append((Miss.UNCONDITIONAL, os.fsencode(cause)))
+    return os.fsencode(f"warning: {cause}\n")

@@ -22,7 +22,6 @@ from swarm.apps.each.formats import (
     check_link,
     check_output,
     is_within,
-    read_umask,
 )
 from swarm.apps.each.gaps import Judge
 from swarm.apps.each.journal import Journal, Success, Writer
@@ -31,10 +30,11 @@ from swarm.content.serialization.files import File
 from swarm.errors import ApiError, ContentMismatch, MalformedInput, SwarmError
 from swarm.ipfs.file_archive import is_valid_path
 from swarm.model import RefusalCode
+from swarm.system.platform.files import read_umask
 from swarm.system.text.shell import quote
 
 _KINDS: Final = (DELETED, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFREG)
-_INVALID: Final = "its worker has returned an invalid result"
+_INVALID: Final = "the worker returned an invalid result"
 _PERMISSIONS: Final = 0o777
 _NEW_FILE: Final = 0o666
 
@@ -44,7 +44,7 @@ class OutputRefused(Exception):
 
 
 class Gaps(OutputRefused):
-    """A command has lacked something. Each argument describes one gap."""
+    """A command needed something that it did not get. Each argument is a ``Gap``."""
 
 
 class Conflict(OutputRefused):
@@ -70,10 +70,13 @@ def save_outcome(
     """
     outcome, files = _read_outcome(value, command)
     saver = _Saver(journal, command, files, overwrites=overwrites)
+    # The judge must not take the directories that are created here for the user's.
+    gaps = judge.list_gaps(command, outcome.trace, {os.fsdecode(entry.path) for entry in outcome.entries})
+    amended = {os.fsdecode(path) for miss, path in outcome.trace.misses if miss is Miss.AMENDED}
     try:
         saver.stage(outcome.entries)
-        amended = {os.fsdecode(path) for miss, path in outcome.trace.misses if miss is Miss.AMENDED}
-        if gaps := judge.list_gaps(command, outcome.trace, saver.list_reproduced(amended)):
+        regenerated = saver.list_regenerated(amended)
+        if gaps := [gap for gap in gaps if gap.path not in regenerated]:
             raise Gaps(*gaps)
         saved = saver.choose_files(outcome.entries, amended)
         journal.record_success(command, Success(task, saver.read(outcome.output), outcome.errors, outcome.trace), saved)
@@ -81,13 +84,13 @@ def save_outcome(
         if exc.code != RefusalCode.NOT_FOUND:
             raise
         raise OutputRefused("the swarm has lost its outputs") from exc
-    except (ContentMismatch, MalformedInput, FileExistsError, NotADirectoryError) as exc:
+    except (ContentMismatch, MalformedInput) as exc:
         raise OutputRefused(f"its outputs cannot be saved: {exc}") from exc
     except PermissionError as exc:
         raise Conflict(f"its outputs cannot be saved: {exc}") from exc
     except OSError as exc:
         if exc.errno not in (errno.ENOSPC, errno.EDQUOT):
-            raise
+            raise OutputRefused(f"its outputs cannot be saved: {exc.strerror}") from exc
         message = f"cannot save the outputs of {quote(os.fsdecode(command.argument))}: {exc.strerror}"
         raise SwarmError(message, hint="make room, and repeat this command to collect the finished ones") from exc
     finally:
@@ -148,7 +151,7 @@ class _Saver:
         #: The files that the user has already, with the same content.
         self._identical: Final[set[str]] = set()
         #: The directories that have been created, parents first, and the modes that they get if the command is saved.
-        self._created: Final[list[Path]] = []
+        self._created: Final[dict[Path, None]] = {}
         self._modes: dict[Path, int] | None = None
 
     def read(self, content: bytes | int) -> Content:
@@ -173,8 +176,8 @@ class _Saver:
                 self._create_directory(target.parent)
                 self._write(path, entry, self._journal.directory / self._parts[path])
 
-    def list_reproduced(self, amended: set[str]) -> set[str]:
-        """Return the user's files that the command has not lacked, although it has looked for them."""
+    def list_regenerated(self, amended: set[str]) -> set[str]:
+        """Return the user's files that the command looked for, but did not need, such as an index that it built."""
         saved = (path for path in amended if self._is_saved(path) or self._is_empty(path))
         return (self._identical - amended).union(saved)
 
@@ -188,11 +191,15 @@ class _Saver:
             if stat.S_ISDIR(entry.mode):
                 if target in self._created or self._is_own(path):
                     chosen[path] = path
-                    modes[target] = entry.mode & _PERMISSIONS
+                elif not is_within(path, self._sources):  # the command has only made sure that it exists
+                    continue
+                elif not self._overwrites:
+                    raise Conflict(f"cannot change the mode of {quote(path)}; add --overwrite")
+                modes[target] = entry.mode & _PERMISSIONS
             elif (problem := self._check_replaceable(path, is_amended=path in amended)) is None:
                 chosen[path] = self._parts[path]
             elif entry.mode == DELETED and not self._command.accepts_gaps:
-                raise Gaps(f"it deletes {quote(path)}; {problem}")
+                raise Conflict(f"cannot delete {quote(path)}; {problem}")
             elif entry.mode != DELETED and (path not in self._identical or is_within(path, self._sources)):
                 raise Conflict(f"cannot replace {quote(path)}; {problem}")
         self._modes = modes
@@ -209,7 +216,7 @@ class _Saver:
         if not directory.is_dir():
             self._create_directory(directory.parent)
             directory.mkdir(exist_ok=True)
-            self._created.append(directory)
+            self._created[directory] = None
 
     def _write(self, path: str, entry: Output, part: Path) -> None:
         target = self._journal.directory / path
@@ -245,16 +252,19 @@ class _Saver:
         target = self._journal.directory / path
         return path in self._parts and target.is_file() and not target.stat().st_size
 
+    def _is_new(self, directory: str) -> bool:
+        """Return whether a directory is missing, or is one that commands have created."""
+        return not (self._journal.directory / directory).exists() or self._journal.find_writer(directory) is not None
+
     def _check_place(self, path: str, entry: Output) -> None:
-        directory = self._journal.directory
-        problem = check_output(path, self._roots, lambda one: not (directory / one).exists() or self._is_own(one))
+        problem = check_output(path, self._roots, self._is_new)
         if stat.S_ISLNK(entry.mode):
             problem = problem or check_link(path, _read_link(entry), self._command)
         if problem is not None:
             raise OutputRefused(f"cannot save {quote(path)}: {problem}")
-        self._check_way(path, entry)
+        self._check_symlinks(path, entry)
 
-    def _check_way(self, path: str, entry: Output) -> None:
+    def _check_symlinks(self, path: str, entry: Output) -> None:
         directory = self._journal.directory
         # The user has named the directories of --files, so only those may be links, or be within one.
         ways = [one for one in map(str, Path(path).parents) if not any(find_root(root, [one]) for root in self._roots)]
@@ -281,14 +291,22 @@ class _Saver:
             return "the command has only added to it"
         return self._check_owner(path, writer)
 
+    def _find_unsent(self, path: str) -> str | None:
+        """Return a member of a deleted directory that the command has not deleted. ``mv`` would leave that behind."""
+        target = self._journal.directory / path
+        names = os.listdir(target) if target.is_dir() and not target.is_symlink() else []
+        return next((f"{path}/{name}" for name in names if f"{path}/{name}" not in self._parts), None)
+
     def _check_owner(self, path: str, writer: Writer | None) -> str | None:
         command = self._command
         target = self._journal.directory / path
         if is_within(path, self._sources):
+            if kept := self._find_unsent(path):
+                return f"the command did not get {quote(kept)}"
             if not target.is_dir() and target.lstat().st_mtime_ns > command.planned_ns:
                 return "it has changed since the command was submitted"
         elif self._parts[path] == "" or (self._journal.is_source(path) and not self._is_own(path)):
-            return "it is not this command's to change"
+            return "it is another command's input, or was not sent"
         if self._overwrites:
             return None
         if writer is None or not self._is_own(path):

@@ -34,11 +34,12 @@ _COLUMN: Final = re.compile(r"\{-?[1-9]\d*\}")
 _UNSUPPORTED: Final = re.compile(r"\{(%|-?\d+(\.|/|//|/\.)|\d*=.*?=)\}")
 _PIECE: Final = re.compile(
     rf"""{PLACEHOLDER.pattern}|{_COLUMN.pattern}|{_UNSUPPORTED.pattern}|\$?\(\(|[$<>]\(|\$'|\$\{{[^{{}}'"`$]+\}}"""
-    r"""|\$\w+|\$[?*#@!$-]|<<<|<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>[\w.-]+)['"]?|.""",
+    r"""|\$\w+|\$[?*#@!$-]|<<<|<<-?[ \t]*(?P<quote>['"\\]?)(?P<end>(?<=['"])[^'"\n]+|[\w.-]+)['"]?|.""",
     re.DOTALL,
 )
 _ARITHMETIC: Final = "(("
 _DOCUMENT: Final = "<<"
+_END: Final = "EACH_END_OF_DOCUMENT"
 _LITERAL: Final = ("'", "$'")
 _CLOSERS: Final = {"'": "'", "$'": "'", '"': '"', "`": "`", "(": ")", _ARITHMETIC: ")"}
 #: The form of a variable's reference after each opener. Elsewhere, it needs double quotes.
@@ -71,6 +72,8 @@ class Word:
     text: str = ""
     pattern: str = ""
     is_computed: bool = False
+    #: The first word of its simple command.
+    program: str = ""
 
     @property
     def has_wildcards(self) -> bool:
@@ -85,6 +88,7 @@ class Template:
         programs: The words with which its simple commands start. Some may be built into the shell.
         arguments: Its other words that may name files, apart from the targets of redirections.
         targets: Those targets.
+        tested: The arguments of ``test`` and its kin.
         patterns: The arguments that bash matches with files. It is empty unless all of them are known.
 
     Raises:
@@ -100,6 +104,7 @@ class Template:
         self.arguments: Final = _list_plain(lexer.arguments)
         self.targets: Final = [word.text for word in lexer.targets if not word.is_computed]
         self.patterns: Final = _list_patterns(lexer.arguments) if _OBSCURING.isdisjoint(self.programs) else []
+        self.tested: Final = {word.text for word in lexer.arguments if word.program in ("[", "[[", "test")}
         self._evaluates: Final = _EVALUATING.search(self.text) is not None
         script = self.build_script(dict.fromkeys(VARIABLES, "1"), is_path=False)
         checked = subprocess.run([find_shell(), "-nc", script], capture_output=True, check=False)
@@ -146,7 +151,8 @@ def _list_plain(words: Sequence[Word]) -> list[str]:
 
 def _list_patterns(words: Sequence[Word]) -> list[str]:
     patterns = [word for word in words if word.has_wildcards]
-    if any(word.is_computed or _BASH_PATTERN.search(word.text) for word in patterns):
+    is_assigned = any(re.match(r"\w+=.*[*?]", word.text) for word in words)  # as in p='*.csv'; cat $p
+    if is_assigned or any(word.is_computed or _BASH_PATTERN.search(word.text) for word in patterns):
         return []
     return [word.pattern for word in patterns]
 
@@ -197,20 +203,23 @@ class _Lexer:
         self.targets: Final[list[Word]] = []
         self._expected = self.programs
         self._word: Word | None = None
-        self._read(text, [""])
+        self._openers: Final = [""]
+        self._read(text)
         self._end_word()
 
-    def _read(self, text: str, openers: list[str]) -> None:
+    def _read(self, text: str) -> None:
         position = 0
         documents: list[tuple[int, re.Match[str]]] = []
         while match := _PIECE.match(text, position):
-            opener = openers[-1]
+            if match[0] == ")" and self._word == Word("esac", "esac"):
+                self._end_word()
+            opener = self._openers[-1]
             piece = self._take_piece(match, opener)
             if match["end"] and piece == match[0]:
                 documents.append((len(self.parts), match))
             position += len(piece)
             self.parts.append((piece, opener if piece in VARIABLES else None))
-            self._add(piece, openers)
+            self._add(piece)
             while piece == "\n" and opener not in _REFERENCES and documents:
                 position = self._read_document(text, position, *documents.pop(0))
 
@@ -237,15 +246,18 @@ class _Lexer:
         assert end is not None  # noqa: S101 -- the pattern matches the end of the text
         body = text[start : end.start()]
         if operator["quote"]:  # bash would expand no variable, so quote the document's characters instead
-            self.parts[index] = (re.sub(r"['\"\\]", "", operator[0]), None)
+            self.parts[index] = (operator[0].partition(operator["quote"])[0] + _END, None)
             body = re.sub(r"[\\$`]", r"\\\g<0>", body)
-        self._read(body, [_DOCUMENT])
+        self._openers.append(_DOCUMENT)
+        self._read(body)
+        del self._openers[self._openers.index(_DOCUMENT) :]
         self._word = None
         self._expected = self.programs
-        self.parts.append((end[0], None))
+        self.parts.append((_END if operator["quote"] else end[0], None))
         return end.end()
 
-    def _add(self, piece: str, openers: list[str]) -> None:
+    def _add(self, piece: str) -> None:
+        openers = self._openers
         opener = openers[-1]
         if piece == _CLOSERS.get(opener):
             openers.pop()
@@ -255,7 +267,7 @@ class _Lexer:
         elif opener in _LITERAL or piece.startswith("\\"):
             self._extend(piece.removeprefix("\\") or piece, is_quoted=True)
         elif piece in ("$((", "$(", "`") or (piece in ("((", "(", "<(", ">(") and opener not in ('"', _DOCUMENT)):
-            self._open(piece, openers)
+            self._open(piece)
         elif opener in _REFERENCES:
             self._extend(piece, is_quoted=True)
         elif piece in ("'", "$'", '"'):
@@ -268,8 +280,9 @@ class _Lexer:
         else:
             self._extend(piece, is_quoted=False)
 
-    def _open(self, piece: str, openers: list[str]) -> None:
+    def _open(self, piece: str) -> None:
         """Add an entry for each character that must be closed. Within arithmetic, all parentheses are arithmetic."""
+        openers = self._openers
         if self._word is not None:
             self._word.is_computed = True
         self._end_word(self.programs)
@@ -301,6 +314,11 @@ class _Lexer:
         self._word = None
         if word is not None and word.text:
             is_prefix = self._expected is self.programs and (word.text in _KEYWORDS or _ASSIGNMENT.match(word.text))
+            if self._expected is self.programs and word.text == "case":  # its parentheses close nothing
+                self._openers.append("case")
+            elif word.text == "esac" and self._openers[-1] == "case":
+                self._openers.pop()
+            word.program = self.programs[-1].text if self.programs else ""
             (self.arguments if is_prefix else self._expected).append(word)
             if not is_prefix:
                 self._expected = self.arguments
@@ -313,5 +331,5 @@ def _refuse_unsupported(piece: str, before: str, *, is_quoted: bool) -> None:
     follows_atom = re.search(r"[\w.\])}]\Z" if is_quoted else r"[\])]\Z", before)
     if before.endswith("$") or not (_UNSUPPORTED.fullmatch(piece) or (_COLUMN.fullmatch(piece) and not follows_atom)):
         return
-    hint = f"its placeholders are: {' '.join(VARIABLES)}\nif that is meant as text, put the command in a script"
+    hint = f"its placeholders are: {' '.join(VARIABLES)}\nto use it literally, put the command in a script"
     raise ConfigurationError(f"swarm each has no placeholder {piece}", hint=hint)

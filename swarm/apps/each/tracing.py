@@ -27,8 +27,8 @@ _OPENING: Final = frozenset({Operation.READ, Operation.RUN, Operation.MOVE})
 _AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRITE})
 _CREATING: Final = _AMENDING | {Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
-_CERTAIN: Final = {
-    Kind.NETWORK: "it has tried to reach {}, but its worker has no network",
+_UNCONDITIONAL: Final = {
+    Kind.NETWORK: "it tried to reach {}, but its worker has no network",
     Kind.UNOBSERVED: "it could not be observed, because {}",
 }
 
@@ -99,7 +99,7 @@ class Tracer:
         uses = self._group_uses(call.uses.versions, workspace)
         trace = Trace(list(self._list_other_misses(findings, command)), {}, {})
         if not call.uses.is_complete:
-            trace.misses.append((Miss.CERTAIN, b"it has used too many files to be observed"))
+            trace.misses.append((Miss.UNCONDITIONAL, b"it used too many files to be observed"))
         by_shell = _list_by_shell(call.statuses.listed, command)
         for path, use in sorted(uses.items()):
             if not command.scratch or find_root(path, [workspace.prefix]):
@@ -110,7 +110,9 @@ class Tracer:
         if supervision.repeatable_from or len(trace.stamps) > _MAX_STAMPS:
             trace = Trace(trace.misses, trace.listed, is_volatile=True)
         changed = {path for operation, path in call.uses.operations if operation not in READING}
-        return Record(trace, changed, {path for path, use in uses.items() if self._is_stray(use, workspace)})
+        return Record(
+            trace, changed, {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
+        )
 
     def _group_uses(self, stamps: Mapping[tuple[Operation, str], str], workspace: Workspace) -> dict[str, _Use]:
         """Return what has happened to each path, apart from this process's own."""
@@ -143,7 +145,7 @@ class Tracer:
         is_library = ".so" in Path(path).suffixes and not find_root(path, [get_directory(command)])
         return is_library and self._surroundings.is_installed(path)
 
-    def _is_stray(self, use: _Use, workspace: Workspace) -> bool:
+    def _is_outside_workspace(self, use: _Use, workspace: Workspace) -> bool:
         """Return whether a command has created a path in its sandbox, but outside its workspace and any cache."""
         if use.stamp or not self._surroundings.is_sandbox or _CREATING.isdisjoint(use.operations):
             return False
@@ -151,18 +153,18 @@ class Tracer:
 
     def _list_other_misses(self, findings: list[Finding], command: Command) -> Iterator[tuple[Miss, bytes]]:
         for kind, name in sorted({(one.kind, one.name) for one in findings}):
-            if kind in _CERTAIN:
-                yield Miss.CERTAIN, os.fsencode(_CERTAIN[kind].format(name))
+            if kind in _UNCONDITIONAL:
+                yield Miss.UNCONDITIONAL, os.fsencode(_UNCONDITIONAL[kind].format(name))
             elif kind in _MISSES:
                 yield _MISSES[kind], os.fsencode(name)
             elif command.scratch:
                 continue
             elif kind is Kind.HOST_OUTPUT:
-                yield Miss.CERTAIN, os.fsencode(f"its files in {name.partition(' ')[2]} would stay on its worker")
+                yield Miss.UNCONDITIONAL, os.fsencode(f"its files in {name.partition(' ')[2]} would stay on its worker")
             elif not (name.startswith("/") and self._surroundings.locate(name) is Zone.HOST):
                 continue
             elif kind is Kind.READ_ONLY:
-                yield Miss.CERTAIN, os.fsencode(f"it has tried to change {name}, which is read-only on its worker")
+                yield Miss.UNCONDITIONAL, os.fsencode(f"it tried to change {name}, which is read-only on its worker")
             elif kind is Kind.PATH and self._surroundings.is_installed(name) and not command.is_compared:
                 yield Miss.INSTALLED, os.fsencode(name)
 

@@ -71,7 +71,7 @@ class Uploader:
         yield from self._attach_batch(batch)
 
     def _attach_batch(self, commands: Sequence[Command]) -> Iterator[Attached]:
-        read = [path for command in commands for path in self._plan.list_read(command)]
+        read = [path for command in commands for path in self._plan.list_literal(command)]
         sources = [source for command in commands for source in command.sources]
         self._shared.update(
             self._upload((one for one in sources if one.is_shared and one.path not in self._shared), ())
@@ -114,7 +114,7 @@ class Uploader:
         return stored
 
     def _upload_directory(self, path: Path, read: Sequence[str]) -> _Stored:
-        members = self._plan.select_members(str(path), read)
+        members = self._plan.selector.select_members(str(path), read)
         directory = InputFile.for_path(self._client._upload_directory(self._job, path, members), path.absolute())
         stamps = self._client.upload_input(self._job, encode_stamps(path, members))
         return _Stored(directory, stamps=_name_upload(stamps, "stamps"))

@@ -20,7 +20,7 @@ from swarm.system.process.retention import delete_tree
 
 #: The file of a checkpoint that lists the paths which its command has used.
 USES_FILE: Final = "uses"
-#: The mode, size and modification time of paths. A directory has only a mode.
+#: The mode, size, modification time and change time of paths. A directory has only a mode.
 Stamps = dict[str, tuple[int, ...]]
 
 
@@ -40,7 +40,7 @@ class Workspace:
 
     Attributes:
         directory: The working directory.
-        given: What the current command has got.
+        given: The paths that were given to the current command.
     """
 
     def __init__(self, prefix: str, command: Command) -> None:
@@ -49,6 +49,7 @@ class Workspace:
         self._home: Final = prefix + os.fsdecode(command.home) if command.home else None
         self.given: Stamps = {}
         self._kept: Stamps = {}
+        self._shared: list[tuple[bytes, int]] = []
         #: The directories among the shared sources, with all of their members.
         self._trees: dict[str, Stamps] = {}
         self._tops: list[str] = []
@@ -63,11 +64,15 @@ class Workspace:
 
     def prepare(self, command: Command, uploads: Sequence[Path]) -> None:
         self._find_tops(command)
+        shared = [(source.path, source.modified_ns) for source in command.sources if source.is_shared]
+        if shared != self._shared:  # as if one of them is within this command's input
+            self.clean(dict.fromkeys(self._kept, ()), ())
+            self._shared = shared
         if not self._kept:
             for directory in (self.directory, self._home or self.directory, *map(self.locate, command.roots)):
                 os.makedirs(directory, exist_ok=True)
-            shared = [self._place(source, uploads) for source in command.sources if source.is_shared]
-            self._trees = {path: dict(_scan(path, ())) for path in shared if os.path.isdir(path)}
+            placed = [self._place(source, uploads) for source in command.sources if source.is_shared]
+            self._trees = {path: dict(_scan(path, ())) for path in placed if os.path.isdir(path)}
             self._kept = self.scan(())
         for path in command.directories:
             os.makedirs(self.locate(path), exist_ok=True)
@@ -79,7 +84,12 @@ class Workspace:
     def resume(self, command: Command, given: Stamps) -> None:
         """Take over the files of an interrupted command."""
         self._find_tops(command)
-        self.given = given
+        stamps = self.scan(None)
+        # A record of 0.8.0 has no directories, and a backup of the worker's data does not keep the times of changes.
+        needed = (*given, *map(self.locate, (b".", *command.roots, *command.directories)))
+        directories = {str(one) for path in needed for one in (Path(path), *Path(path).parents)}.difference(given)
+        same = {path for path, stamp in given.items() if stamps.get(path, ())[:3] == stamp[:3]}
+        self.given = given | {path: stamps[path] for path in stamps.keys() & (same | directories)}
 
     def scan(self, changed: Collection[str] | None) -> Stamps:
         """Return all paths. If the ``changed`` ones are known, only the shared directories with those are read."""
@@ -97,7 +107,7 @@ class Workspace:
         """Delete a command's files, given the result of ``scan`` and the paths that it has created elsewhere."""
         if not self._kept.items() <= stamps.items():
             self._kept = {}
-        for path in sorted({*stamps, *others} - self._kept.keys()):
+        for path in sorted({*stamps, *others} - self._kept.keys(), reverse=True):  # a directory is then empty
             remove(path)
 
     def _find_tops(self, command: Command) -> None:
@@ -121,9 +131,7 @@ class Workspace:
             with open(uploads[source.content], "rb", buffering=0) as pack:
                 Path(target).write_bytes(os.pread(pack.fileno(), end - start, start))
         if source.stamps is not None:
-            stamps = msgspec.msgpack.decode(uploads[source.stamps].read_bytes(), type=dict[bytes, tuple[int, int]])
-            for name, stamp in reversed(stamps.items()):
-                _set_stamp(os.path.join(target, os.fsdecode(name)), *stamp)
+            _apply_stamps(target, uploads[source.stamps].read_bytes())
         _set_stamp(target, source.mode, source.modified_ns)
         return target
 
@@ -144,23 +152,51 @@ def can_create(path: str) -> bool:
 
 
 def encode_stamps(directory: Path, members: Collection[str]) -> bytes:
-    """Return the mode and the modification time of some paths within a directory. Parents come first."""
-    statuses = {os.fsencode(name): (directory / name).stat() for name in sorted(members)}
-    return msgspec.msgpack.encode({name: (one.st_mode & 0o777, one.st_mtime_ns) for name, one in statuses.items()})
+    """Return the mode and the modification time of some paths within a directory, or the target of an inner link."""
+    stamps: dict[bytes, tuple[int, int] | bytes] = {}
+    for name in sorted(members):
+        status = (directory / name).stat()
+        link = _read_inner_link(directory / name, directory)
+        stamps[os.fsencode(name)] = os.fsencode(link) if link else (status.st_mode & 0o777, status.st_mtime_ns)
+    return msgspec.msgpack.encode(stamps)
+
+
+def _apply_stamps(directory: str, data: bytes) -> None:
+    for name, stamp in reversed(msgspec.msgpack.decode(data, type=dict[bytes, tuple[int, int] | bytes]).items()):
+        path = os.path.join(directory, os.fsdecode(name))  # it comes after its members
+        if isinstance(stamp, bytes):
+            os.chmod(os.path.dirname(path), stat.S_IRWXU)  # an upload is read-only
+            remove(path)
+            os.symlink(stamp, path)
+        else:
+            _set_stamp(path, *stamp)
+
+
+def _read_inner_link(path: Path, top: Path) -> str | None:
+    """Return the target of a relative link that stays within a directory. Any other link becomes a copy."""
+    if not path.is_symlink():
+        return None
+    target = os.readlink(path)
+    lexical = os.path.normpath(path.parent.relative_to(top) / target)
+    is_inner = not (os.path.isabs(lexical) or find_root(lexical, [".."])) and path.resolve().is_relative_to(
+        top.resolve()
+    )
+    return target if is_inner else None
 
 
 def copy_content(source: Path, target: Path, above: tuple[Path, ...] = ()) -> None:
-    """Copy a file or a directory, and follow all links. ``above`` has the real paths of its parents in the copy."""
-    if not source.is_dir():
+    """Copy a file or a directory. ``above`` has its parents within the copy."""
+    if above and (link := _read_inner_link(source, above[0])):
+        target.symlink_to(link)
+    elif not source.is_dir():
         shutil.copy2(source, target)
-        return
-    real = source.resolve()
-    if real in above:
+    elif any(map(source.samefile, above)):
         raise OSError(errno.ELOOP, "It links to a directory that contains it", str(source))
-    target.mkdir(exist_ok=True)
-    for child in source.iterdir():
-        copy_content(child, target / child.name, (*above, real))
-    shutil.copystat(source, target)
+    else:
+        target.mkdir(exist_ok=True)
+        for child in source.iterdir():
+            copy_content(child, target / child.name, (*above, source))
+        shutil.copystat(source, target)
 
 
 def remove(path: str) -> None:
@@ -168,9 +204,12 @@ def remove(path: str) -> None:
         try:
             os.unlink(path)
         except (IsADirectoryError, PermissionError):
-            with contextlib.suppress(OSError):
-                os.chmod(path, 0o700)
-            delete_tree(Path(path))
+            try:
+                os.rmdir(path)
+            except OSError:
+                with contextlib.suppress(OSError):
+                    os.chmod(path, 0o700)
+                delete_tree(Path(path))
 
 
 def _set_stamp(path: str, mode: int, modified_ns: int) -> None:
@@ -187,7 +226,7 @@ def _scan(path: str, skipped: Collection[str]) -> Iterator[tuple[str, tuple[int,
     except (FileNotFoundError, NotADirectoryError):
         return
     if not stat.S_ISDIR(status.st_mode):
-        yield path, (status.st_mode, status.st_size, status.st_mtime_ns)
+        yield path, (status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
         return
     yield path, (status.st_mode,)
     if not status.st_mode & stat.S_IRUSR or not status.st_mode & stat.S_IXUSR:

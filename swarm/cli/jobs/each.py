@@ -74,7 +74,7 @@ class _EachCommand(Command):
 @click.option("--detach", is_flag=True, help="Print the job's ID and exit. Later, run: swarm results JOB --into .")
 @click.option("--force", is_flag=True, help="Also run the commands that have succeeded before.")
 @click.option("--overwrite", is_flag=True, help="Let commands replace or delete your files in --files.")
-@click.option("--accept-gaps", is_flag=True, help="Accept a command that lacks a file, or is not observed.")
+@click.option("--accept-gaps", is_flag=True, help="Accept commands that miss files, and drop stray outputs.")
 @click.option("--local", is_flag=True, help="Use only this machine, even with a login.")
 @click.option("-j", "--jobs", type=click.IntRange(1), metavar="N", help="Run at most this many commands at once.")
 @click.option("--timeout", metavar="DURATION", help="Kill an attempt after this time, such as 2h.  [default: 7d]")
@@ -96,7 +96,7 @@ def each(**options: Any) -> int:
 
     COMMAND is one argument for bash, so quote it. Without a login and without --files, it runs in this directory, and
     changes your files. Otherwise, it gets only its input, the files that it names and the paths of --read, and fails if
-    it looks for anything else that you have.
+    it looks for another file of yours.
 
     Standard output is printed in the order of the inputs. If a command fails, the others continue, and the exit code is
     4. Repeat the same line to complete the run.

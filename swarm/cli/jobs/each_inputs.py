@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import glob
 import os
 import re
 import sys
@@ -18,7 +19,7 @@ _READ_BYTES: Final = 65_536
 _MAX_INPUT_BYTES: Final = 131_000
 #: The shell passes on a pattern such as ``*.gzz`` or ``logs/*`` if nothing matches it.
 _FILE_PATTERN: Final = re.compile(r"[\w./-]*\*[\w.*/-]*\.\w+|[\w./-]+/\*")
-_TEXT_HINT: Final = "if it is meant as text, pass the inputs on standard input"
+_TEXT_HINT: Final = "to use it literally, pass the inputs on standard input"
 
 
 def check_arguments(inputs: Sequence[str]) -> None:
@@ -26,6 +27,10 @@ def check_arguments(inputs: Sequence[str]) -> None:
     missing = [one for one in inputs if not os.path.lexists(one)]
     extensions = {os.path.splitext(one)[1] for one in set(inputs).difference(missing)} - {""} if missing else set()
     for argument in missing:
+        if _FILE_PATTERN.fullmatch(argument) and glob.glob(argument):
+            raise ConfigurationError(
+                f"the shell did not expand {quote(argument)}", hint=f"remove its quotes\n{_TEXT_HINT}"
+            )
         if _FILE_PATTERN.fullmatch(argument):
             raise ConfigurationError(f"no file matches {quote(argument)}", hint=_TEXT_HINT)
         if os.path.splitext(argument)[1] in extensions and "://" not in argument:

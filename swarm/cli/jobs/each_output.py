@@ -43,6 +43,10 @@ class Printer:
             self._print_output(ended)
             if ended.failure is not None:
                 self.print_failure(ended)
+            elif ended.errors and not is_terminal(sys.stderr):
+                sys.stderr.flush()
+                sys.stderr.buffer.write(ended.errors)
+                sys.stderr.buffer.flush()
             elif ended.errors:
                 _print_error(ended.errors.decode(errors="replace").removesuffix("\n"))
 

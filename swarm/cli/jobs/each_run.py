@@ -70,7 +70,7 @@ def _run_in_place(
     template: Template, inputs: Iterable[str], journal: Journal, definition: Definition, options: Mapping[str, Any]
 ) -> int:
     limits = Limits(
-        slots=_divide_machine(definition, options["jobs"] or count_cores()),
+        slots=_divide_machine(definition, max(options["jobs"] or 0, count_cores()))[: options["jobs"]],
         timeout_s=definition.timeout_s,
         attempts=definition.attempts or 1,
         has_checkpoint=definition.checkpoint,
@@ -80,6 +80,9 @@ def _run_in_place(
         command = runner.build_command(argument, number)
         journal.add(command, is_done=not options["force"] and journal.find_finished(command) is not None)
     total, skipped, _ = journal.count()
+    if skipped and skipped == total:  # they have no failure left to complete
+        journal.restart()
+        skipped = 0
     if skipped:
         print_notice(f"Completing the last run, in which {skipped:,} of {total:,} succeeded. For all, add --force.")
     if options["dry_run"]:

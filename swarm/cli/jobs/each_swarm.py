@@ -4,17 +4,18 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
+import msgspec
 
 from swarm.apps.crawler.reports.decisions import ExitCode
 from swarm.apps.each import jobs
 from swarm.apps.each.collecting import Collector
 from swarm.apps.each.formats import Command, Outcome
-from swarm.apps.each.gaps import Judge, encode_names
+from swarm.apps.each.gaps import Judge, describe_gaps, encode_names
 from swarm.apps.each.journal import Journal
 from swarm.apps.each.planning import Options, Plan
 from swarm.apps.each.running import run_command
@@ -79,7 +80,7 @@ class _Receiver:
                 cause, failed = failure
                 self._journal.forget_submitted(command)
                 if not may_repeat:
-                    self._record_failure(command, cause, failed, judge.list_gaps(command, failed.trace))
+                    self._record_failure(command, cause, failed, describe_gaps(judge.list_gaps(command, failed.trace)))
                 return
             task = outcome.id
             outcome = outcome.result()
@@ -89,9 +90,11 @@ class _Receiver:
             self.conflicts += 1
             self._journal.record_end(command, escape_line(str(exc)), b"")
         except Gaps as exc:
-            if not may_repeat:
+            if not (may_repeat and all(gap.is_workers for gap in exc.args)):
                 self.gaps += 1
-                self._journal.record_end(command, "its result may be wrong, so it was not saved", _join(exc.args))
+                self._journal.record_end(
+                    command, "its result may be wrong, so it was not saved", _join(describe_gaps(exc.args))
+                )
         except OutputRefused as exc:
             self._journal.forget_submitted(command)
             if not may_repeat:
@@ -156,7 +159,7 @@ class Run:
         self._add_commands(inputs)
         if self._options["dry_run"]:
             _print_plan(self._plan, self._journal)
-            return ExitCode.INCOMPLETE if self._print_refused() else ExitCode.OK
+            return self._print_refused()
         if not (self._plan.options.is_local or self._options["force"]):
             for earlier in self._journal.list_submitted():
                 self._collect(earlier)
@@ -170,10 +173,8 @@ class Run:
                     self._journal.record_submitted(job.id)
                 if self._options["detach"]:
                     self._detach(job, total - done)
-                else:
-                    remedies[:0] = self._follow(job, total, done)
-        if self._options["detach"]:
-            return ExitCode.INCOMPLETE if self._print_refused() else ExitCode.OK
+                    return self._print_refused()
+                remedies[:0] = self._follow(job, total, done)
         if self._receiver.gaps:
             remedies.append(_GAP_REMEDY)
         return self._printer.finish(*remedies)
@@ -185,8 +186,9 @@ class Run:
         judge = Judge(self._journal)
         for command in self._journal.list_waiting():
             trace = None if self._options["force"] else self._journal.find_finished(command)
-            # The user may since have created a file that the command has looked for.
-            if trace is not None and not judge.list_gaps(command, trace, self._journal.list_files(command)):
+            written = self._journal.list_files(command)
+            # The user may since have created a file that the command looked for.
+            if trace is not None and all(gap.path in written for gap in judge.list_gaps(command, trace, written)):
                 self._journal.record_end(command, None, b"")
                 continue
             try:
@@ -212,19 +214,22 @@ class Run:
                 if exc.code == RefusalCode.NOT_FOUND:  # it has been deleted, or is on another swarm
                     return
                 raise
-            if self._options["detach"] and any(view.counts.get(one) for one in set(Status) - TERMINAL):
+            is_running = any(view.counts.get(one) for one in set(Status) - TERMINAL)
+            if self._options["detach"] and is_running:
                 hint = f"save its outputs first: swarm results {shorten_id(job)} --into .\nor add --force"
                 raise ConfigurationError(f"job {shorten_id(job)} already has some of these commands", hint=hint)
-            print_notice(f"Collecting what job {shorten_id(job)} has of these commands.")
+            print_notice(f"Collecting earlier results from job {shorten_id(job)}.")
             collector = Collector(client, job, self._journal, is_repeated=True)
             judge = Judge(self._journal, collector.read_names)
-            with progress_shown(client, job):
-                for command, outcome in collector.collect():
+            with progress_shown(client, job) if is_running else nullcontext():
+                for stored, outcome in collector.collect():
+                    command = msgspec.structs.replace(stored, accepts_gaps=self._plan.options.accepts_gaps)
                     self._receiver.receive(judge, command, outcome, may_repeat=True)
 
     def _follow(self, job: jobs.Job, total: int, done: int) -> list[str]:
         """Run the waiting commands, and return the remedies for their failures."""
         remedies = []
+        limit = self._receiver.gaps + self._receiver.conflicts + MAX_PAID_GAPS
         with (
             explain_interruption(),
             show_progress(total, done) as advance,
@@ -234,13 +239,13 @@ class Run:
                 self._receiver.receive(self._judge, command, outcome)
                 self._printer.print_ended()
                 advance()
-                if self._job_options.reward_wei and self._receiver.gaps >= MAX_PAID_GAPS:
+                if self._job_options.reward_wei and self._receiver.gaps + self._receiver.conflicts >= limit:
                     break
         count = total - self._journal.count()[1]
         for command in self._journal.list_waiting():
             self._journal.record_end(command, NOT_RUN, b"")
         if count:
-            remedies.append(f"{count:,} of them did not run, because a command with a gap is paid.")
+            remedies.append(f"{count:,} of them were not run, to avoid paying for more results that cannot be saved.")
         if self._receiver.conflicts and not self._plan.options.is_local:
             remedies.append(f"To save the outputs elsewhere, run: swarm results {shorten_id(job.id)} --into DIR")
         return remedies
@@ -257,13 +262,14 @@ class Run:
             track(self._journal.list_waiting()), encode_names(map(os.path.relpath, filter(os.path.exists, named)))
         )
         click.echo(shorten_id(job.id))
-        print_notice(f"To save the outputs, run: swarm results {shorten_id(job.id)} --into .")
+        option = " --overwrite" if self._plan.options.overwrites else ""
+        print_notice(f"To save the outputs, run: swarm results {shorten_id(job.id)} --into .{option}")
 
-    def _print_refused(self) -> bool:
-        """Print the failures of a run that prints no outputs, and return whether it has any."""
+    def _print_refused(self) -> int:
+        """Print the failures of a run that prints no outputs, and return its exit code."""
         for ended in self._journal.list_failed():
             self._printer.print_failure(ended)
-        return self._journal.count()[2] > 0
+        return ExitCode.INCOMPLETE if self._journal.count()[2] else ExitCode.OK
 
 
 def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> int:
@@ -285,6 +291,8 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
             remedies.append(f"If nothing needs to change, run: swarm retry {shorten_id(job)}")
         if receiver.gaps:
             remedies.append(_GAP_REMEDY)
+        if receiver.conflicts:
+            remedies.append("swarm results takes --overwrite too, and --into can name another directory.")
         code = Printer(journal).finish(*remedies)
         total, _, failed = journal.count()
         if total > failed:
@@ -327,9 +335,9 @@ def _check_budget(options: JobOptions, count: int) -> None:
 
 
 def _print_named(plan: Plan) -> None:
-    if plan.named and not plan.options.is_local:
+    if plan.selector.named and not plan.options.is_local:
         heading = "Also sending the files that the command names:"
-        click.echo(format_list(heading, list(map(escape_line, sorted(plan.named))), _MAX_LISTED), err=True)
+        click.echo(format_list(heading, list(map(quote, sorted(plan.selector.named))), _MAX_LISTED), err=True)
 
 
 def _print_plan(plan: Plan, journal: Journal) -> None:
@@ -344,17 +352,21 @@ def _print_plan(plan: Plan, journal: Journal) -> None:
     if plan.options.is_local:
         print_notice("These would run on this machine, so nothing would be sent.")
     else:
-        _print_sent(plan, f"{number_of(count, 'input file', grouped=True)} ({format_bytes(size_bytes)})", shared)
+        _print_sent(plan, f"{number_of(count, 'path', grouped=True)} ({format_bytes(size_bytes)})", shared)
 
 
-def _print_sent(plan: Plan, inputs: str, shared: Iterable[str]) -> None:
-    lines = [f"{inputs}, each with its own command"]
-    lines += [f"{quote(path)} ({format_bytes(measure_tree(os.path.realpath(path)))})" for path in sorted(shared)]
+def _print_sent(plan: Plan, inputs: str, shared: set[str]) -> None:
+    lines = [f"the commands' own files: {inputs}"]
+    lines += [
+        f"{quote(path)} ({format_bytes(measure_tree(os.path.realpath(path)))})"
+        for path in sorted(shared - plan.selector.named)
+    ]
     lines += [f"the variable {name}" for name in plan.variables]
     lines += [
         f"{line} ({format_bytes(measure_packages(plan.installed.packages))})" for line in plan.installed.describe()
     ]
     click.echo(format_list("This would be sent:", lines, len(lines)), err=True)
+    _print_named(plan)
     for notice in list_notices(plan.installed):
         click.echo(notice, err=True)
     if own_programs := [name for name, path in plan.programs.items() if not plan.installed.covers(path or name)]:

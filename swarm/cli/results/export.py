@@ -26,7 +26,6 @@ from swarm.apps.crawler.outputs.target import DATABASES, MARKDOWN_FORMATS, Targe
 from swarm.apps.crawler.reports import catalog
 from swarm.apps.crawler.reports.builder import ReportBuilder
 from swarm.apps.crawler.reports.decisions import ExitCode, exit_code
-from swarm.apps.each import FUNCTION_NAME
 from swarm.cli.base import connect, expect_job, explain_not_found, job_argument, print_notice, print_warning
 from swarm.cli.help import OPTION_SECTIONS
 from swarm.cli.options.output import output_options, target_of, without_ids
@@ -44,6 +43,7 @@ from swarm.cli.results.archives import (
 from swarm.cli.results.bad_runs import accept_run, has_content, report_kept_output
 from swarm.cli.results.verdicts import print_report, print_verdict
 from swarm.client.results import split_group
+from swarm.content.calls import COMMAND_FUNCTION
 from swarm.content.manifest import UrlOutcome, decode_manifest
 from swarm.errors import ApiError, ApiUnreachable, BadRun, ConfigurationError, PeerError, SwarmError
 from swarm.model import DISCARDED, Status
@@ -90,7 +90,7 @@ MAX_NAME_CHARS: Final = 150
 @click.option("--bodies", metavar="DIRECTORY", help="Save each response body to a file named after its CID.")
 @click.option("--by-url", is_flag=True, help="Name the --bodies files after their URL and content type instead.")
 @click.option("--into", metavar="DIRECTORY", help="Wait for a job of swarm each, and save its outputs here.")
-@click.option("--overwrite", is_flag=True, help="With --into, let outputs replace existing files, other than inputs.")
+@click.option("--overwrite", is_flag=True, help="With --into, let commands replace or delete your files.")
 @click.option(
     "--follow",
     is_flag=True,
@@ -240,7 +240,7 @@ def write_job(
             return exit_code(report, is_output_kept=True)
     report = builder.finish(client)
     _print_summary(client, report, name, lists_failures=failed)
-    if builder.first_spec.get("function") == FUNCTION_NAME and not is_archive(name):
+    if builder.first_spec.get("function") == COMMAND_FUNCTION and not is_archive(name):
         print_notice(f"to save the commands' outputs, run: {shell.join(['swarm', 'results', name, '--into', '.'])}")
     code = exit_code(report)
     return ExitCode.OK if accept and code != ExitCode.UNAVAILABLE else code

@@ -283,11 +283,14 @@ class Server:
             return
         self._files.note_bytecode(operation, path, may_be_import=is_command or is_library)
         events = _list_events(stop, name, operand, path, is_library=is_library)
+        self._note_events(stop, name, events, is_command=is_command)
+
+    def _note_events(self, stop: Stop, name: str, events: list[Event], *, is_command: bool) -> None:
         if events[0].operation not in READING and not self._surroundings.is_fetching:  # fetches has its own rule
             self._memory.state.has_written = True
         self._note_copy(stop, name, events[0], is_command=is_command)
         for event in events:
-            if not (is_command and self._commands.note_use(stop.thread, event.operation, path)):
+            if not (is_command and self._commands.note_use(stop.thread, event.operation, event.path)):
                 self._files.note(event)
 
     def _is_ignored_listing(self, thread: int, path: str) -> bool:

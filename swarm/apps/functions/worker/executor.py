@@ -282,11 +282,7 @@ class CodeExecutor(FunctionExecutor):
         tools: Tools,
         variables: Mapping[str, str],
     ) -> ChildProcess:
-        owners = {name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables}
-        if (seed := _get_code(call).hash_seed) is not None:
-            variables = {**variables, "PYTHONHASHSEED": str(seed)}
-        if self._is_renewable(_get_code(call)):
-            variables = {**variables, **KEEPER_VARIABLES}
+        variables = self._add_variables(_get_code(call), variables)
         is_on_disk = _get_code(call).is_on_disk
         async with tools.open_directory(_get_code(call).bundle, _BUNDLE_NAME) as tree:
             layout = await trio.to_thread.run_sync(read_layout, tree)
@@ -297,7 +293,6 @@ class CodeExecutor(FunctionExecutor):
             layout = msgspec.structs.replace(layout, offered=())
         capture = RelayCapture() if call.relays_output else None
         pid_seed = zlib.crc32(task.job.encode()) + tools.fence  # a new root repeats the fences of an earlier one
-        variables = {**owners, **variables}
         try:
             child = await self._create_child(
                 directory, layout, environment, snapshot, variables, capture, pid_seed, is_on_disk=is_on_disk
@@ -345,6 +340,17 @@ class CodeExecutor(FunctionExecutor):
                 await self._children.end_idle([child])
         finally:
             self._meter.remove(directory)
+
+    def _add_variables(self, code: SentCode, reserved: Mapping[str, str]) -> dict[str, str]:
+        variables = {
+            name: self._variables[name] for name in (*THREAD_VARIABLES, GPU_VARIABLE) if name in self._variables
+        }
+        variables.update(reserved)
+        if code.hash_seed is not None:
+            variables["PYTHONHASHSEED"] = str(code.hash_seed)
+        if self._is_renewable(code):
+            variables.update(KEEPER_VARIABLES)
+        return variables
 
     async def _create_child(  # noqa: PLR0917 -- it is a part of _start_child
         self,

@@ -49,14 +49,14 @@ def test_earlier_output_and_gaps_are_kept_only_with_a_state(tmp_path, saving, ex
 
 def test_a_checkpoint_of_0_8_0_is_resumed_with_its_shell(tmp_path):
     directory = tmp_path / "checkpoint/swarm-command/swarm-level"
-    directory.mkdir(parents=True)
-    (directory / "unit").symlink_to(os.devnull)
+    (directory / "in").mkdir(parents=True)
+    (directory / "in/unit").symlink_to(os.devnull)
     (directory.parent / "swarm-command").write_text("early\n")
     (tmp_path / "checkpoint/state/step").mkdir(parents=True)
-    status = (directory / "unit").lstat()
-    stamps = {str(directory / "unit"): (status.st_mode, status.st_size, status.st_mtime_ns)}
+    status = (directory / "in/unit").lstat()
+    stamps = {str(directory / "in/unit"): (status.st_mode, status.st_size, status.st_mtime_ns)}
     (tmp_path / "checkpoint/inputs.json").write_text(json.dumps(stamps))
 
-    outcome = run(b"echo $0 > out; cat unit out", tmp_path, has_checkpoint=True)
+    outcome = run(b"echo $0 > out; cat in/unit out", tmp_path, has_checkpoint=True)
 
     assert (outcome.output, [entry.path for entry in outcome.entries]) == (b"early\nsh\n", [b"out"])

@@ -152,7 +152,9 @@ def test_a_result_of_0_8_0_is_saved_with_its_executable_bit(journal):
     assert journal.open_output(journal.find_next(0)).read() == b"text"
 
 
-@pytest.mark.parametrize("target", [b"/etc/passwd", b"../../elsewhere/kept", b"../notes", b".hidden", b"a/../b", b""])
+@pytest.mark.parametrize(
+    "target", [b"x" * 6000, b"/etc/passwd", b"../../elsewhere/kept", b"../notes", b".hidden", b"a/../b", b""]
+)
 def test_a_link_leads_only_to_the_commands_own_files(journal, target):
     with pytest.raises(OutputRefused):
         save_entries(journal, add(journal, 1), [Output(b"out/link", stat.S_IFLNK, target)])
@@ -170,7 +172,7 @@ def test_an_output_has_no_special_bits_and_a_replaced_file_stays_private(journal
 def test_a_command_deletes_only_its_own_input_and_only_with_overwrite(journal):
     command = add(journal, 1, owns_input=True)
     for path, overwrites in ((b"out/mine", True), (b"out/input", False)):
-        with pytest.raises(OutputRefused, match="it deletes"):
+        with pytest.raises(OutputRefused, match="cannot delete"):
             save_entries(journal, command, [Output(path, DELETED)], overwrites=overwrites)
 
     save_entries(journal, command, [Output(b"out/input", DELETED)], overwrites=True)
