@@ -321,13 +321,13 @@ def test_a_change_of_the_users_files_needs_overwrite_and_is_made_once(caller, la
 
 
 @pytest.mark.sandbox
-def test_a_command_has_the_users_paths_time_zone_and_one_thread(caller, lab):
+def test_a_command_has_the_users_paths_time_zone_settings_and_one_thread(caller, lab):
     write_files(caller.directory, {"words": "tea\n", "project/a": "tea\ncoffee\n"})
-    line = "realpath {}; grep -f ~/words {}; date -d @1700000000 +%d; echo $OMP_NUM_THREADS"
+    line = "realpath {}; grep -f ~/words {}; date -d @1700000000 +%d; echo $OMP_NUM_THREADS; ls -l a | grep -o era"
 
-    done = each(caller, line, "a", "--read", "../words", TZ="Asia/Tokyo")
+    done = each(caller, line, "a", "--read", "../words", TZ="Asia/Tokyo", TIME_STYLE="+era")
 
-    assert done.stdout.split() == [str(caller.directory.resolve() / "project/a"), "tea", "15", "1"], done.stderr
+    assert done.stdout.split() == [str(caller.directory.resolve() / "project/a"), "tea", "15", "1", "era"], done.stderr
 
 
 @pytest.mark.sandbox

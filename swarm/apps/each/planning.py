@@ -11,6 +11,8 @@ import subprocess
 import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import suppress
+from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from typing import Final
 
@@ -32,9 +34,10 @@ from swarm.apps.functions.code.conda import find_program_environment
 from swarm.apps.functions.code.installed import Installed
 from swarm.apps.functions.privacy.known import list_secrets
 from swarm.apps.functions.privacy.search import search_data
+from swarm.apps.functions.privacy.variables import list_portable
 from swarm.apps.functions.programs import read_script
 from swarm.apps.functions.zones import read_zone
-from swarm.content.environment import THREAD_VARIABLES
+from swarm.content.environment import MACHINE_VARIABLES, THREAD_VARIABLES
 from swarm.content.layout import find_root
 from swarm.content.locales import LOCALE_VARIABLES
 from swarm.errors import ConfigurationError
@@ -74,6 +77,7 @@ class Plan:
         programs: The programs that a worker must find, each with its path here, if it has one.
         installed: The conda environments that have any programs.
         variables: Those of ``--env``, and the exported functions that the line or its scripts name.
+        settings: The further ones that its compiled programs may read.
 
     Raises:
         ConfigurationError: An option is invalid, or a common file cannot be sent.
@@ -92,6 +96,8 @@ class Plan:
         names = {*_NAME.findall(scripts), *self.programs}
         self.installed: Final = Installed(frozenset(filter(None, map(find_program_environment, names))))
         self.variables: Final = {name: _read_variable(name) for name in options.variables} | functions
+        self.settings: Final = {} if options.is_local else _list_compiled_settings(self.programs.values())
+        self.variables.update(self.settings)
         if not options.is_local:
             _refuse_secret_text(os.fsencode("\n".join((template.text, *functions.values()))), "the command")
         used = [*self.selector.common, *filter(None, map(shutil.which, sorted({*names, *_PATH.findall(scripts)})))]
@@ -104,7 +110,7 @@ class Plan:
         ]
         self._base: Final = self._build_base()
         settings = list_settings() if options.is_local else [_list_locale(), read_zone().name]
-        self._settings: Final = compute_digest([settings, self._base.umask])[:8]
+        self._locale_digest: Final = compute_digest([settings, self._base.umask])[:8]
 
     def build_command(self, argument: str, number: int) -> Command:
         """Return an input's command, with only that among its sources. A file gets its relative path."""
@@ -130,7 +136,7 @@ class Plan:
         own = _list_own(argument)
         others = self.selector.list_candidates(list_values(argument, number)).difference(own, self.selector.common)
         stamps = list(self._list_stamps([*own, *sorted(others)]))
-        return "-".join((*(compute_digest([digest, *stamps]) for digest in self._digests), self._settings))
+        return "-".join((*(compute_digest([digest, *stamps]) for digest in self._digests), self._locale_digest))
 
     def add_sources(self, command: Command) -> Command:
         """Return a command with its files, which have no content yet, or raise ``ConfigurationError``."""
@@ -217,6 +223,28 @@ def _read_roots(files: Sequence[str]) -> list[str]:
 
 def _list_own(argument: str) -> list[str]:
     return [os.path.relpath(argument)] if is_copied(argument) else []
+
+
+def _list_compiled_settings(programs: Iterable[str | None]) -> dict[str, str]:
+    """Return the harmless variables whose names are in some programs' files, as ``SOURCE_DATE_EPOCH`` is in pdflatex's.
+
+    Reading a variable is no system call, so the supervisor cannot report that. A path would be wrong on a worker.
+    """
+    own = {*MACHINE_VARIABLES, *LOCALE_VARIABLES, "TZ"}
+    harmless = {
+        name: value for name, value in list_portable(os.environ).items() if "/" not in value and name not in own
+    }
+    settings = {}
+    for program in filter(None, programs):
+        with (
+            suppress(OSError, ValueError),
+            open(program, "rb") as file,
+            mmap(file.fileno(), 0, access=ACCESS_READ) as data,
+        ):
+            settings |= {
+                name: value for name, value in harmless.items() if data.find(b"\0%s\0" % os.fsencode(name)) >= 0
+            }
+    return settings
 
 
 def _list_functions(text: str) -> dict[str, str]:

@@ -335,9 +335,9 @@ def _check_budget(options: JobOptions, count: int) -> None:
 
 
 def _print_named(plan: Plan) -> None:
-    if plan.selector.named and not plan.options.is_local:
-        heading = "Also sending the files that the command names:"
-        click.echo(format_list(heading, list(map(quote, sorted(plan.selector.named))), _MAX_LISTED), err=True)
+    lines = [*map(quote, sorted(plan.selector.named)), *(f"the variable {name}" for name in plan.settings)]
+    if lines and not plan.options.is_local:
+        click.echo(format_list("Also sending what the command names:", lines, _MAX_LISTED), err=True)
 
 
 def _print_plan(plan: Plan, journal: Journal) -> None:
@@ -361,7 +361,7 @@ def _print_sent(plan: Plan, inputs: str, shared: set[str]) -> None:
         f"{quote(path)} ({format_bytes(measure_tree(os.path.realpath(path)))})"
         for path in sorted(shared - plan.selector.named)
     ]
-    lines += [f"the variable {name}" for name in plan.variables]
+    lines += [f"the variable {name}" for name in plan.variables if name not in plan.settings]
     lines += [
         f"{line} ({format_bytes(measure_packages(plan.installed.packages))})" for line in plan.installed.describe()
     ]
