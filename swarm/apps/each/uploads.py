@@ -18,9 +18,8 @@ from swarm.apps.each.planning import Plan
 from swarm.apps.each.workspace import encode_stamps
 from swarm.content.call_values import InputFile
 from swarm.content.locales import list_installed_locales
-from swarm.content.manifest import ContentRef
-from swarm.ipfs.cid import LEAF_BYTES
-from swarm.model import JobId
+from swarm.ipfs.cid import LEAF_BYTES, raw_cid
+from swarm.model import Cid, JobId
 from swarm.system.process.xdg import get_xdg_home
 
 if TYPE_CHECKING:
@@ -56,19 +55,21 @@ class Uploader:
         self._client: Final = client
         self._job: Final = job
         self._shared: Final[dict[bytes, _Stored]] = {}
+        #: The packs of the next request.
+        self._unsent: Final[dict[Cid, bytes]] = {}
 
     def attach(self, commands: Iterable[Command], *, shares_packs: bool) -> Iterator[Attached]:
         """Upload commands' files. With ``shares_packs``, a worker may get the inputs of neighbouring commands too."""
-        batch: list[Command] = []
-        size_bytes = 0
-        for command in commands:
-            batch.append(command)
-            size_bytes += sum(os.path.getsize(source.path) for source in command.sources if not source.is_shared)
-            if not shares_packs or size_bytes > LEAF_BYTES - _MAX_PACKED_BYTES or len(batch) == _MAX_SHARING_COMMANDS:
-                yield from self._attach_batch(batch)
-                batch = []
-                size_bytes = 0
-        yield from self._attach_batch(batch)
+        for batch in _divide(commands):
+            groups = [batch] if shares_packs else [[command] for command in batch]
+            attached = [one for group in groups for one in self._attach_batch(group)]
+            self._send_packs()
+            yield from attached
+
+    def _send_packs(self) -> None:
+        if self._unsent:
+            self._client._upload_small_inputs(self._job, self._unsent)
+            self._unsent.clear()
 
     def _attach_batch(self, commands: Sequence[Command]) -> Iterator[Attached]:
         read = [path for command in commands for path in self._plan.list_literal(command)]
@@ -105,7 +106,10 @@ class Uploader:
         data = b"".join(contents.values())
         if len(data) <= _MAX_INLINE_BYTES:
             return {name: _Stored(content) for name, content in contents.items()}
-        pack = _name_upload(self._client.upload_input(self._job, data), "pack")
+        pack = InputFile(raw_cid(data), len(data), "pack")
+        self._unsent[pack.cid] = data
+        if sum(map(len, self._unsent.values())) > LEAF_BYTES:
+            self._send_packs()
         stored = {}
         start = 0
         for name, content in contents.items():
@@ -117,11 +121,22 @@ class Uploader:
         members = self._plan.selector.select_members(str(path), read)
         directory = InputFile.for_path(self._client._upload_directory(self._job, path, members), path.absolute())
         stamps = self._client.upload_input(self._job, encode_stamps(path, members))
-        return _Stored(directory, stamps=_name_upload(stamps, "stamps"))
+        return _Stored(directory, stamps=InputFile(stamps.cid, stamps.size_bytes, "stamps"))
 
 
-def _name_upload(ref: ContentRef, name: str) -> InputFile:
-    return InputFile(ref.cid, ref.size_bytes, name)
+def _divide(commands: Iterable[Command]) -> Iterator[list[Command]]:
+    """Yield the commands whose files fill one pack. A directory may be large, so it ends a batch."""
+    batch: list[Command] = []
+    size_bytes = 0
+    for command in commands:
+        batch.append(command)
+        paths = (source.path for source in command.sources if not source.is_shared)
+        size_bytes += sum(LEAF_BYTES if os.path.isdir(path) else os.path.getsize(path) for path in paths)
+        if size_bytes > LEAF_BYTES - _MAX_PACKED_BYTES or len(batch) == _MAX_SHARING_COMMANDS:
+            yield batch
+            batch = []
+            size_bytes = 0
+    yield batch
 
 
 def _attach(command: Command, stored: dict[bytes, _Stored]) -> Attached:
