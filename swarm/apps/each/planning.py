@@ -139,11 +139,9 @@ class Plan:
         return "-".join((*(compute_digest([digest, *stamps]) for digest in self._digests), self._locale_digest))
 
     def add_sources(self, command: Command) -> Command:
-        """Return a command with its files, which have no content yet, or raise ``ConfigurationError``."""
+        """Return a command with its files, which have no content yet."""
         argument = os.fsdecode(command.argument)
         values = list_values(argument, command.number)
-        if not self.options.is_local:
-            _refuse_secret_text(command.argument, "the input")
         paths, globbed, selected = self.selector.select(_list_own(argument), values, overwrites=self.options.overwrites)
         words = [expand(word, values) for word in (*self.template.arguments, *self.template.targets)]
         return msgspec.structs.replace(
@@ -153,6 +151,13 @@ class Plan:
             globbed=tuple(map(os.fsencode, globbed)),
             selected=tuple(map(os.fsencode, selected)),
         )
+
+    def check(self, command: Command) -> None:
+        """Raise ``ConfigurationError`` if a command's own files cannot be sent. That takes as long as reading them."""
+        if not self.options.is_local:
+            _refuse_secret_text(command.argument, "the input")
+        literal = self.list_literal(command)
+        self.selector.check_sources([*_list_own(os.fsdecode(command.argument)), *literal], literal)
 
     def list_literal(self, command: Command) -> list[str]:
         return self.selector.list_literal(list_values(os.fsdecode(command.argument), command.number))
@@ -234,7 +239,7 @@ def _list_compiled_settings(programs: Iterable[str | None]) -> dict[str, str]:
     harmless = {
         name: value for name, value in list_portable(os.environ).items() if "/" not in value and name not in own
     }
-    settings = {}
+    settings: dict[str, str] = {}
     for program in filter(None, programs):
         with (
             suppress(OSError, ValueError),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import bisect
+import contextlib
 import fnmatch
 import functools
 import glob
@@ -89,10 +90,9 @@ class Selector:
         return {*filter(is_copied, read), *self._list_named(values)}
 
     def select(self, own: Sequence[str], values: Mapping[str, str], *, overwrites: bool) -> Selection:
-        """Select a command's files, given its input if that is one, or raise ``ConfigurationError``."""
+        """Select a command's files, given its input if that is one."""
         matched, selected = self._match_wildcards(values)
         own = [*own, *self.list_literal(values), *matched]
-        self.check_sources([path for path in own if path not in self.common], self.list_literal(values))
         named = {
             path: word
             for path, word in self._list_named(values).items()
@@ -198,7 +198,10 @@ class Selector:
         if any(map(check_private, Path(real).parts)) or not os.access(path, os.R_OK):
             return False
         if os.path.isdir(path):
-            return True
+            with contextlib.suppress(ConfigurationError):
+                self.select_members(path, ())
+                return True
+            return False
         return os.path.getsize(path) <= MAX_INPUT_BYTES and not check_file(Path(path), list_secrets())
 
 

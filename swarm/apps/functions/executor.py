@@ -345,7 +345,8 @@ def _check_differences(call: Call, differences: tuple[str, ...], output: str) ->
 def _build_failure(call: Call, needs: Needs, response: Response, output: str) -> TaskFailed:
     assert response.reason is not None  # noqa: S101 -- the call has failed
     if response.error is not None and (WorkerFault.__module__, WorkerFault.__name__) in response.error.classes:
-        detail = f"{response.error.message}; fix that on the worker, or add another worker"
+        remedy = "make room in ~/.cache and TMPDIR" if call.local else "fix that on the worker, or add another worker"
+        detail = f"{response.error.message}; {remedy}"
         return TaskFailed(WORKER_FAULT, detail, retryable=True, report=encode_report(None, output))
     is_retryable = response.lacks_module or (response.error is not None and call.retries_errors)
     directory = needs.starter and os.path.dirname(needs.starter)

@@ -158,14 +158,14 @@ class Run:
     def run(self, inputs: Iterable[str]) -> int:
         self._add_commands(inputs)
         if self._options["dry_run"]:
-            _print_plan(self._plan, self._journal)
+            _print_plan(self._plan, self._list_allowed())
             return self._print_refused()
         if not (self._plan.options.is_local or self._options["force"]):
             for earlier in self._journal.list_submitted():
                 self._collect(earlier)
-        total, done, _ = self._journal.count()
         remedies = [REPEAT_REMEDY]
-        if total > done:
+        if next(self._list_allowed(), None) is not None:
+            total, done, _ = self._journal.count()
             _check_budget(self._job_options, total - done)
             _print_named(self._plan)
             with jobs.open_job(self._plan, self._definition, self._job_options, self._options["jobs"]) as job:
@@ -190,17 +190,23 @@ class Run:
             # The user may since have created a file that the command looked for.
             if trace is not None and all(gap.path in written for gap in judge.list_gaps(command, trace, written)):
                 self._journal.record_end(command, None, b"")
-                continue
-            try:
+            else:
                 self._journal.replace(self._plan.add_sources(command))
+        total, done, _ = self._journal.count()
+        if done:
+            print_notice(f"Unchanged since the last run: {done:,} of {total:,}. To repeat those, add --force.")
+
+    def _list_allowed(self) -> Iterator[Command]:
+        """Yield the waiting commands that may be sent, and fail the others. The first ones can run meanwhile."""
+        for command in self._journal.list_waiting():
+            try:
+                self._plan.check(command)
             except ConfigurationError as exc:
                 cause, _, rest = str(exc).partition("\n")
+                self._journal.forget_submitted(command)
                 self._journal.record_end(command, escape_line(cause), _join([rest, exc.hint or ""]))
-        total, done, refused = self._journal.count()
-        if done > refused:
-            print_notice(
-                f"Unchanged since the last run: {done - refused:,} of {total:,}. To repeat those, add --force."
-            )
+            else:
+                yield command
 
     def _collect(self, job: str) -> None:
         """Take the results that an interrupted or a detached run's job has, or will have."""
@@ -233,7 +239,7 @@ class Run:
         with (
             explain_interruption(),
             show_progress(total, done) as advance,
-            closing(job.run(self._journal.list_waiting())) as outcomes,
+            closing(job.run(self._list_allowed())) as outcomes,
         ):
             for command, outcome in outcomes:
                 self._receiver.receive(self._judge, command, outcome)
@@ -258,9 +264,7 @@ class Run:
                     advance()
 
         named = map(os.path.expanduser, self._plan.template.arguments)
-        job.detach(
-            track(self._journal.list_waiting()), encode_names(map(os.path.relpath, filter(os.path.exists, named)))
-        )
+        job.detach(track(self._list_allowed()), encode_names(map(os.path.relpath, filter(os.path.exists, named))))
         click.echo(shorten_id(job.id))
         option = " --overwrite" if self._plan.options.overwrites else ""
         print_notice(f"To save the outputs, run: swarm results {shorten_id(job.id)} --into .{option}")
@@ -340,10 +344,10 @@ def _print_named(plan: Plan) -> None:
         click.echo(format_list("Also sending what the command names:", lines, _MAX_LISTED), err=True)
 
 
-def _print_plan(plan: Plan, journal: Journal) -> None:
+def _print_plan(plan: Plan, commands: Iterable[Command]) -> None:
     count = size_bytes = 0
     shared: set[str] = set()
-    for command in journal.list_waiting():
+    for command in commands:
         click.echo(plan.template.show(plan.template.list_values(os.fsdecode(command.argument), command.number)))
         own = [os.fsdecode(source.path) for source in command.sources if not source.is_shared]
         shared.update(os.fsdecode(source.path) for source in command.sources if source.is_shared)
