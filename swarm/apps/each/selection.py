@@ -66,6 +66,7 @@ class Selector:
         self._roots: Final = roots
         self._journal: Final = journal
         self._is_local: Final = is_local
+        self._secrets: Final = {} if is_local else list_secrets()
         self._list_sorted: Final = functools.lru_cache(maxsize=100)(_list_sorted)
         self._is_public: Final = functools.lru_cache(maxsize=10_000)(self._check_public)
         self._literal: Final = [os.path.relpath(one) for one in read if os.path.exists(one)]
@@ -96,7 +97,8 @@ class Selector:
         named = {
             path: word
             for path, word in self._list_named(values).items()
-            if not (is_within(path, self.common) or (overwrites and self._may_be_output(path, word)))
+            if not is_within(path, [*self.common, *own] if PLACEHOLDER.search(word) else self.common)
+            and not (overwrites and self._may_be_output(path, word))
             and self._is_public(path)
         }
         self.named.update(path for path in named if not is_within(path, own))
@@ -118,7 +120,7 @@ class Selector:
         )
         paths = (Path(directory, one) for one in sent.withheld if os.path.basename(one) in _HARMLESS)
         files = (path for path in paths if path.is_file() and not path.is_symlink())
-        return sent.members | {str(one.relative_to(directory)) for one in files if not check_file(one, list_secrets())}
+        return sent.members | {str(one.relative_to(directory)) for one in files if not check_file(one, self._secrets)}
 
     def check_size(self, path: str) -> None:
         if not self._is_local and (size_bytes := measure_tree(os.path.realpath(path))) > MAX_INPUT_BYTES:
@@ -135,7 +137,7 @@ class Selector:
                 continue
             if os.path.isdir(path):
                 self.select_members(path, literal)
-            elif path not in (*literal, *self._literal) and (reason := check_file(Path(path), list_secrets())):
+            elif path not in (*literal, *self._literal) and (reason := check_file(Path(path), self._secrets)):
                 hint = f"to let the workers' owners see it, add --read {quote(path)}"
                 raise ConfigurationError(f"{quote(path)} was not sent, because {reason}", hint=hint)
 
@@ -202,7 +204,7 @@ class Selector:
                 self.select_members(path, ())
                 return True
             return False
-        return os.path.getsize(path) <= MAX_INPUT_BYTES and not check_file(Path(path), list_secrets())
+        return os.path.getsize(path) <= MAX_INPUT_BYTES and not check_file(Path(path), self._secrets)
 
 
 def is_copied(path: str) -> bool:
