@@ -63,7 +63,7 @@ async def test_worker_with_special_characters_can_be_quarantined(tmp_path: Path)
 
 def test_every_failure_reason_has_an_explanation() -> None:
     rendering = {"render_crash", "render_incomplete", "render_memory", "render_timeout"}
-    assert set(EXPLANATIONS) == {*Reason, *rendering, "no_route", "replaced"}
+    assert set(EXPLANATIONS) == {*Reason, *rendering, "no_route", "replaced", "worker_fault"}
 
 
 async def test_action_without_target_is_rejected(tmp_path: Path) -> None:
