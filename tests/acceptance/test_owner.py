@@ -87,9 +87,10 @@ def test_owner_sees_suspends_and_ends_a_call(lab, tmp_path):
 
     worker.process.signal(signal.SIGTSTP)
     stopped = [psutil.Process(worker.process.pid), *guests]
-    until(lambda: {process.status() for process in stopped} == {psutil.STATUS_STOPPED}, "the call to stop")
+    stops = {psutil.STATUS_STOPPED, psutil.STATUS_TRACING_STOP}  # a supervised process has the second
+    until(lambda: {process.status() for process in stopped} <= stops, "the call to stop")
     worker.process.signal(signal.SIGCONT)
-    until(lambda: psutil.STATUS_STOPPED not in {process.status() for process in stopped}, "the call to continue")
+    until(lambda: stops.isdisjoint(process.status() for process in stopped), "the call to continue")
 
     control(worker, "pause", "--now")
     assert not any(map(is_alive, guests))
