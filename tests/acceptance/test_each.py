@@ -234,6 +234,44 @@ def test_earlier_outputs_are_seen_by_a_guard_and_are_never_left_in_silence(calle
     assert (second.returncode, "out/a.ab" in second.stderr) == (4, True), second.stderr
 
 
+#: In the shell, each of these keeps a file that exists.
+GUARDS = {
+    "a": "cp -n $0 out/",
+    "b": "[ -e out/b ] || echo new > out/b",
+    "c": "set -C; (echo new > out/c) 2> /dev/null; :",
+    "d": "cp $0 out/d.new; mv -n out/d.new out/d; rm -f out/d.new",
+    "e": "[ -e out/e.done ] || { echo new > out/e; touch out/e.done; }",
+}
+
+
+@in_either_place
+def test_overwrite_does_not_defeat_a_guard(user):
+    project = user.directory / "project"
+    write_files(project, GUARDS | {f"out/{name}": "mine" for name in GUARDS} | {"out/e.done": ""})
+    before = read_files(project)
+    options = ["--files", "out", "--overwrite"]
+
+    refused = each(user, "bash {}", *GUARDS, *options)
+    remedied = each(user, "bash {}", *GUARDS, *options, "--read", "out/{}", "--read", "out/{}.done")
+    named = each(user, "cp -n {} out/{}", "a", *options)
+    kept = read_files(project)
+    replaced = each(user, "cp {} out/{}", "a", *options)
+
+    assert (refused.returncode, refused.stderr.count("; add --read 'out/{/}")) == (4, len(GUARDS)), refused.stderr
+    assert (remedied.returncode, named.returncode, kept) == (0, 0, before), (remedied, named)
+    assert (replaced.returncode, (project / "out/a").read_text()) == (0, GUARDS["a"]), replaced.stderr
+
+
+@pytest.mark.sandbox
+def test_a_program_that_tests_for_its_output_replaces_its_earlier_one(caller, lab):
+    runs = [
+        each(caller, "cp {} out/; gzip -k out/{}", "a", "--files", "out", files={"a": text}) for text in ("1", "22")
+    ]
+
+    assert [done.returncode for done in runs] == [0, 0], runs
+    assert gzip.decompress((caller.directory / "project/out/a.gz").read_bytes()) == b"22"
+
+
 #: Each script exits with 0 although it lacks something, or has an effect that cannot be returned.
 GAPS = {
     "test -e rates.json && cat rates.json; :": "add --read rates.json",

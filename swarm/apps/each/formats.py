@@ -118,6 +118,8 @@ class Trace(msgspec.Struct, frozen=True, omit_defaults=True):
     stamps: dict[bytes, str] = {}
     #: Its result may depend on something else, such as a server.
     is_volatile: bool = False
+    #: The outputs that it has created after a test for an existing one, as ``cp -n`` does.
+    tested: list[bytes] = []
 
 
 class Output(msgspec.Struct, frozen=True, array_like=True):

@@ -65,7 +65,6 @@ class Options:
     variables: Sequence[str]
     cores: int
     is_local: bool
-    overwrites: bool
     accepts_gaps: bool
     is_compared: bool
 
@@ -110,7 +109,7 @@ class Plan:
         ]
         self._base: Final = self._build_base()
         settings = list_settings() if options.is_local else [_list_locale(), read_zone().name]
-        self._locale_digest: Final = compute_digest([settings, self._base.umask])[:8]
+        self._settings_digest: Final = compute_digest([settings, self._base.umask])[:8]
 
     def build_command(self, argument: str, number: int) -> Command:
         """Return an input's command, with only that among its sources. A file gets its relative path."""
@@ -136,13 +135,13 @@ class Plan:
         own = _list_own(argument)
         others = self.selector.list_candidates(list_values(argument, number)).difference(own, self.selector.common)
         stamps = list(self._list_stamps([*own, *sorted(others)]))
-        return "-".join((*(compute_digest([digest, *stamps]) for digest in self._digests), self._locale_digest))
+        return "-".join((*(compute_digest([digest, *stamps]) for digest in self._digests), self._settings_digest))
 
     def add_sources(self, command: Command) -> Command:
         """Return a command with its files, which have no content yet."""
         argument = os.fsdecode(command.argument)
         values = list_values(argument, command.number)
-        paths, globbed, selected = self.selector.select(_list_own(argument), values, overwrites=self.options.overwrites)
+        paths, globbed, selected = self.selector.select(_list_own(argument), values)
         words = [expand(word, values) for word in (*self.template.arguments, *self.template.targets)]
         return msgspec.structs.replace(
             command,

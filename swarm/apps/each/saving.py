@@ -19,6 +19,7 @@ from swarm.apps.each.formats import (
     Miss,
     Outcome,
     Output,
+    Trace,
     check_link,
     check_output,
     is_within,
@@ -76,7 +77,10 @@ def save_outcome(
     try:
         saver.stage(outcome.entries)
         regenerated = saver.list_regenerated(amended)
-        if gaps := [gap for gap in gaps if gap.path not in regenerated]:
+        gaps = [gap for gap in gaps if gap.path not in regenerated]
+        if saver.changes_users_file():  # a test would perhaps have protected it
+            gaps += judge.list_gaps(command, Trace([(Miss.PATH, path) for path in outcome.trace.tested]))
+        if gaps:
             raise Gaps(*gaps)
         saved = saver.choose_files(outcome.entries, amended)
         journal.record_success(command, Success(task, saver.read(outcome.output), outcome.errors, outcome.trace), saved)
@@ -180,6 +184,15 @@ class _Saver:
         """Return the user's files that the command looked for, but did not need, such as an index that it built."""
         saved = (path for path in amended if self._is_saved(path) or self._is_empty(path))
         return (self._identical - amended).union(saved)
+
+    def changes_users_file(self) -> bool:
+        """Return whether an output would replace or delete a file that neither this input nor this run has written."""
+        for path in self._parts.keys() - self._identical:
+            writer = self._journal.find_writer(path)
+            is_output = writer is not None and writer.is_intact and (writer.is_in_run or self._is_own(path))
+            if not is_output and os.path.lexists(self._journal.directory / path):
+                return True
+        return False
 
     def choose_files(self, entries: Sequence[Output], amended: set[str]) -> dict[str, str]:
         """Return the paths to write, each with its part, or raise ``OutputRefused``."""

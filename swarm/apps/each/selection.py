@@ -90,7 +90,7 @@ class Selector:
         read = (path for pattern in self._patterns for path in self._match(pattern, values))
         return {*filter(is_copied, read), *self._list_named(values)}
 
-    def select(self, own: Sequence[str], values: Mapping[str, str], *, overwrites: bool) -> Selection:
+    def select(self, own: Sequence[str], values: Mapping[str, str]) -> Selection:
         """Select a command's files, given its input if that is one."""
         matched, selected = self._match_wildcards(values)
         own = [*own, *self.list_literal(values), *matched]
@@ -98,7 +98,6 @@ class Selector:
             path: word
             for path, word in self._list_named(values).items()
             if not is_within(path, [*self.common, *own] if PLACEHOLDER.search(word) else self.common)
-            and not (overwrites and self._may_be_output(path, word))
             and self._is_public(path)
         }
         self.named.update(path for path in named if not is_within(path, own))
@@ -182,12 +181,12 @@ class Selector:
             for path, word in pairs
             if is_own_file(path)
             and not find_root(path, [".."])
-            and (word in template.tested or not (is_within(path, self._roots) and self._journal.find_writer(path)))
+            and (word in template.tested or not self._is_earlier_output(path))
         }
 
-    def _may_be_output(self, path: str, word: str) -> bool:
-        """Return whether a named file is probably one to replace, as in ``ffmpeg -i {} {.}.mp3``."""
-        return is_within(path, self._roots) and bool(PLACEHOLDER.search(word)) and word not in self._template.tested
+    def _is_earlier_output(self, path: str) -> bool:
+        writer = self._journal.find_writer(path) if is_within(path, self._roots) else None
+        return writer is not None and writer.is_intact
 
     def _check_public(self, path: str) -> bool:
         """Return whether a path may be sent although the user has not named it with ``--read``."""

@@ -25,7 +25,8 @@ from swarm.content.layout import Layout, find_root
 _MAX_STAMPS: Final = 2_000
 _OPENING: Final = frozenset({Operation.READ, Operation.RUN, Operation.MOVE})
 _AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRITE})
-_CREATING: Final = _AMENDING | {Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE}
+_EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK})
+_CREATING: Final = _AMENDING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
 _UNCONDITIONAL: Final = {
     Kind.NETWORK: "it tried to reach {}, but its worker has no network",
@@ -97,7 +98,7 @@ class Tracer:
         if call.fault is not None:
             raise WorkerFault(call.fault)
         uses = self._group_uses(call.uses.versions, workspace)
-        trace = Trace(list(self._list_other_misses(findings, command)), {}, {})
+        trace = Trace(list(self._list_other_misses(findings, command)), {}, {}, tested=[])
         if not call.uses.is_complete:
             trace.misses.append((Miss.UNCONDITIONAL, b"it used too many files to be observed"))
         by_shell = _list_by_shell(call.statuses.listed, command)
@@ -108,7 +109,7 @@ class Tracer:
                 trace.stamps[os.fsencode(path)] = use.stamp
         _add_given_names(trace, workspace)
         if supervision.repeatable_from or len(trace.stamps) > _MAX_STAMPS:
-            trace = Trace(trace.misses, trace.listed, is_volatile=True)
+            trace = Trace(trace.misses, trace.listed, is_volatile=True, tested=trace.tested)
         changed = {path for operation, path in call.uses.operations if operation not in READING}
         return Record(
             trace, changed, {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
@@ -134,6 +135,8 @@ class Tracer:
             return
         if miss := _find_miss(use):
             trace.misses.append((miss, os.path.dirname(name) if miss is Miss.DESTINATION else name))
+        if _is_tested_output(use):
+            trace.tested.append(name)
         is_covered = name in command.selected or (is_globbed and name in command.globbed)
         if Operation.LIST in use.operations and not is_covered:
             trace.listed[name] = []
@@ -199,11 +202,13 @@ def _stamp_use(log: Path | None, operation: Operation, path: str) -> str:
     return stamp
 
 
-def _find_miss(use: _Use) -> Miss | None:
-    """Return how a path that was missing would have mattered.
+def _is_tested_output(use: _Use) -> bool:
+    is_tested = use.operations[0] is Operation.TEST or not _EXCLUSIVE.isdisjoint(use.operations)
+    return is_tested and not use.stamp and (os.path.isfile(use.path) or os.path.islink(use.path))
 
-    Programs such as ``cp`` and ``ffmpeg`` test whether an output exists, and then replace it. That is no gap.
-    """
+
+def _find_miss(use: _Use) -> Miss | None:
+    """Return how a path that was missing would have mattered, unless it is only an output that has been tested."""
     if use.stamp:
         return None
     operations = use.operations

@@ -145,7 +145,6 @@ class Run:
             variables=options["env"],
             cores=options["cores"] or 1,
             is_local=is_local,
-            overwrites=options["overwrite"],
             accepts_gaps=options["accept_gaps"],
             is_compared=job_options.is_spot_checked,
         )
@@ -266,7 +265,7 @@ class Run:
         named = map(os.path.expanduser, self._plan.template.arguments)
         job.detach(track(self._list_allowed()), encode_names(map(os.path.relpath, filter(os.path.exists, named))))
         click.echo(shorten_id(job.id))
-        option = " --overwrite" if self._plan.options.overwrites else ""
+        option = " --overwrite" if self._options["overwrite"] else ""
         print_notice(f"To save the outputs, run: swarm results {shorten_id(job.id)} --into .{option}")
 
     def _print_refused(self) -> int:

@@ -42,6 +42,7 @@ _RELATIVE_TO_PROCESS: Final = ("/proc/", "/dev/fd/", "/dev/std")
 _CREATING: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: These act on a link itself, and may change where other paths lead.
 _RELINKING: Final = frozenset({Operation.LINK, Operation.MOVE, Operation.REMOVE})
+_RENAME_NOREPLACE: Final = 1
 _FREEING: Final = frozenset({Operation.REMOVE, Operation.REPLACE, Operation.TRUNCATE})
 _DELETED: Final = " (deleted)"
 _SIGNAL_INTERVAL_S: Final = 0.2
@@ -422,7 +423,10 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
     flags, mode = stop.arguments[(operand.path or 0) + 1 :][:2]
     if operand.operation is not None:
         is_private = operand.operation is Operation.MAKE_DIRECTORY and not flags & 0o077  # this is its mode
-        return [Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)]
+        event = Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)
+        if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv -n
+            return [event, event._replace(operation=Operation.CREATE)]
+        return [event]
     if name == "openat2":
         flags, mode = struct.unpack("QQ", stop.read(flags, 16))
     creates = bool(flags & os.O_CREAT)
