@@ -35,6 +35,21 @@ def test_a_repeated_run_completes_a_failed_one_and_prints_everything(caller):
     assert (caller.directory / "project/log").read_text().split() == list("abcbc")
 
 
+def test_a_long_error_output_is_printed_whole(caller):
+    done = each(caller, "{ echo {}; head -c 11000000 /dev/zero; } >&2", "a", "b")
+
+    assert (done.returncode, done.stderr.replace("\0", ""), len(done.stderr)) == (0, "a\nb\n", 22_000_004)
+
+
+def test_a_command_that_has_failed_since_its_success_is_not_skipped(caller):
+    line = "echo {} >> log; [[ {} = a && $(wc -l < log) != 3 ]]"
+
+    runs = [each(caller, line, *inputs, "-j1") for inputs in (["a", "b"], ["a", "--force"], ["a", "b"])]
+
+    assert [done.returncode for done in runs] == [4, 4, 4]
+    assert (caller.directory / "project/log").read_text().split() == list("abaab")
+
+
 def test_a_new_input_with_an_earlier_name_is_not_skipped(caller):
     first = each(caller, "grep x {} && rm {}", "a", "b", files={"a": "x1\n", "b": ""})
     second = each(caller, "grep x {} && rm {}", "a", "b", files={"a": "x2\n"})
@@ -55,6 +70,19 @@ def test_an_interruption_stops_the_commands_and_keeps_their_checkpoints(caller):
     done = each(caller, *arguments)
 
     assert (done.returncode, (project / "log").read_text()) == (0, "a\nb\nb\n"), done.stderr
+
+
+def test_force_discards_a_checkpoint(caller):
+    (caller.directory / "project").mkdir()
+    line = "ls $SWARM_CHECKPOINT; : {}; touch $SWARM_CHECKPOINT/state; ! mkdir started || sleep 1000"
+    process = caller.start(SWARM, "each", line, "a", "--checkpoint", cwd="project")
+    until((caller.directory / "project/started").exists, "the command")
+
+    process.send_signal(signal.SIGTERM)
+    process.communicate()
+    done = each(caller, line, "a", "--checkpoint", "--force")
+
+    assert (done.returncode, done.stdout) == (0, ""), done.stderr
 
 
 def test_a_command_has_its_attempts_its_timeout_and_its_threads(caller):

@@ -25,9 +25,8 @@ from swarm.content.environment import CHECKPOINT_VARIABLE
 from swarm.content.serialization.files import File
 from swarm.system.process.retention import delete_tree
 
-#: A larger standard output waits in a file.
+#: A larger output waits in a file.
 _MAX_INLINE_BYTES: Final = 64_000
-_MAX_ERROR_BYTES: Final = 10_000_000
 _INTERVAL_S: Final = 0.05
 #: A command gets this long to clean up after SIGTERM.
 _GRACE_S: Final = 1.0
@@ -39,12 +38,14 @@ class Limits:
 
     Attributes:
         slots: The variables of each of the commands that run at once.
+        resumes: A command gets the checkpoint that an interrupted run has left.
     """
 
     slots: Sequence[Mapping[str, str]]
     timeout_s: float
     attempts: int
     has_checkpoint: bool
+    resumes: bool
 
 
 class _Ending(NamedTuple):
@@ -122,6 +123,8 @@ class Runner:
         try:
             variables = own | command.variables
             if self._limits.has_checkpoint:
+                if not self._limits.resumes:
+                    delete_tree(checkpoint)
                 checkpoint.mkdir(exist_ok=True)
                 variables[CHECKPOINT_VARIABLE.encode()] = bytes(checkpoint)
             before = self._stamp_named(command)
@@ -150,12 +153,12 @@ class Runner:
         paths.update(path for pattern in template.patterns for path in match_pattern(pattern, values))
         return {path: stamp_path(path) for path in paths if os.path.isfile(path)}
 
-    def _run_once(self, command: Command, variables: Mapping[bytes, bytes]) -> tuple[str | None, Content, bytes]:
+    def _run_once(self, command: Command, variables: Mapping[bytes, bytes]) -> tuple[str | None, Content, Content]:
         """Return the cause of a command's failure, its standard output and its error output."""
         if self._is_stopping.is_set():
             return "cancelled", b"", b""
         deadline = time.monotonic() + self._limits.timeout_s
-        streams = _Streams(self._journal.scratch / f"{command.number}.out")
+        spools = [_Spool(self._journal.scratch / f"{command.number}.{suffix}") for suffix in ("out", "err")]
         with subprocess.Popen(
             command.list_arguments(),
             executable=self._shell,
@@ -168,7 +171,7 @@ class Runner:
         ) as process:
             has_ended = False
             try:
-                for _ in streams.follow(process):
+                for _ in _follow(process, *spools):
                     if self._is_stopping.is_set() or time.monotonic() > deadline:
                         break
                 else:
@@ -176,57 +179,55 @@ class Runner:
             finally:
                 if not has_ended:
                     _stop_session(process.pid)
-        output, errors = streams.finish()
+        output, errors = (spool.finish() for spool in spools)
         if not has_ended:
             return "cancelled" if self._is_stopping.is_set() else "it exceeded --timeout", output, errors
         return describe_exit(process.returncode), output, errors
 
 
-class _Streams:
-    """What a command prints. It goes through pipes, because a program may ignore that a file's disk is full."""
+class _Spool:
+    """What a command prints. It goes through a pipe, because a program may ignore that a file's disk is full."""
 
     def __init__(self, path: Path) -> None:
         self._path: Final = path
         self._file: IO[bytes] | None = None
-        self._output: Final = bytearray()
-        self._errors: Final = bytearray()
+        self._data: Final = bytearray()
 
-    def follow(self, process: subprocess.Popen[bytes]) -> Iterator[None]:
-        """Read until all of a command's processes have ended, and yield at short intervals."""
-        assert process.stdout and process.stderr  # noqa: S101, PT018 -- both are pipes
-        buffers = {process.stdout.fileno(): self._output, process.stderr.fileno(): self._errors}
-        poller = select.poll()
-        for descriptor in buffers:
-            poller.register(descriptor, select.POLLIN)
-        while buffers:
-            for descriptor, _ in poller.poll(1000 * _INTERVAL_S):
-                buffers[descriptor] += (data := os.read(descriptor, _MAX_INLINE_BYTES))
-                if not data:
-                    poller.unregister(descriptor)
-                    del buffers[descriptor]
-            del self._errors[:-_MAX_ERROR_BYTES]
-            if len(self._output) > _MAX_INLINE_BYTES:
-                self._write()
-            yield
-        pause_s = 0.0
-        while process.poll() is None or _has_members(process.pid):
-            time.sleep(pause_s)
-            pause_s = min(_INTERVAL_S, 2 * pause_s + 0.0001)
-            yield
+    def add(self, data: bytes) -> None:
+        self._data.extend(data)
+        if self._file is not None or len(self._data) > _MAX_INLINE_BYTES:
+            with explain_full_cache():
+                self._file = self._file or self._path.open("wb")
+                self._file.write(self._data)
+                self._file.flush()
+            self._data.clear()
 
-    def finish(self) -> tuple[Content, bytes]:
+    def finish(self) -> Content:
         if self._file is None:
-            return bytes(self._output), bytes(self._errors)
-        self._write()
+            return bytes(self._data)
         self._file.close()
-        return File(self._path), bytes(self._errors)
+        return File(self._path)
 
-    def _write(self) -> None:
-        with explain_full_cache():
-            self._file = self._file or self._path.open("wb")
-            self._file.write(self._output)
-            self._file.flush()
-        self._output.clear()
+
+def _follow(process: subprocess.Popen[bytes], output: _Spool, errors: _Spool) -> Iterator[None]:
+    """Read until all of a command's processes have ended, and yield at short intervals."""
+    assert process.stdout and process.stderr  # noqa: S101, PT018 -- both are pipes
+    spools = {process.stdout.fileno(): output, process.stderr.fileno(): errors}
+    poller = select.poll()
+    for descriptor in spools:
+        poller.register(descriptor, select.POLLIN)
+    while spools:
+        for descriptor, _ in poller.poll(1000 * _INTERVAL_S):
+            spools[descriptor].add(data := os.read(descriptor, _MAX_INLINE_BYTES))
+            if not data:
+                poller.unregister(descriptor)
+                del spools[descriptor]
+        yield
+    pause_s = 0.0
+    while process.poll() is None or _has_members(process.pid):
+        time.sleep(pause_s)
+        pause_s = min(_INTERVAL_S, 2 * pause_s + 0.0001)
+        yield
 
 
 def _has_members(group: int) -> bool:

@@ -59,6 +59,7 @@ class Ended(NamedTuple):
     slot: str
     argument: bytes
     failure: str | None
+    #: None if it has been skipped, or if its error output is in a file.
     errors: bytes | None
 
 
@@ -78,7 +79,7 @@ class Success(NamedTuple):
 
     task: str
     output: Content
-    errors: bytes
+    errors: Content
     trace: Trace
 
 
@@ -270,16 +271,19 @@ class Journal:
     def record_version(self, command: Command, version: str) -> None:
         self._db.execute("UPDATE finished SET version = ? WHERE slot = ?", (version, command.slot))
 
-    def record_end(self, command: Command, failure: str | None, errors: bytes, output: Content = b"") -> None:
+    def record_end(self, command: Command, failure: str | None, errors: Content, output: Content = b"") -> None:
         """Note that a command of this run has ended. Only a failed one has its standard output here."""
         if not isinstance(output, bytes):
             self._keep(output, self.scratch / command.slot)
+        if not isinstance(errors, bytes):
+            self._keep(errors, self.scratch / f"{command.slot}.errors")
+        inline = (one if isinstance(one, bytes) else None for one in (errors, output))
         query = "UPDATE run SET is_done = 1, failure = ?, errors = ?, output = ? WHERE number = ?"
-        self._db.execute(query, (failure, errors, output if isinstance(output, bytes) else None, command.number))
+        self._db.execute(query, (failure, *inline, command.number))
 
-    def forget_volatile(self) -> None:
-        """Let the next run repeat those of this one's commands whose results cannot be verified."""
-        slots = "SELECT slot FROM run JOIN traces USING (slot) WHERE is_volatile"
+    def forget_volatile(self, *, are_done: bool) -> None:
+        """Forget the earlier successes that cannot be verified, of this run's finished or waiting commands."""
+        slots = f"SELECT slot FROM run JOIN traces USING (slot) WHERE is_volatile AND is_done = {are_done}"  # noqa: S608
         with self._write():
             for (slot,) in self._db.execute(f"{slots} AND slot IN (SELECT slot FROM finished WHERE output IS NULL)"):  # noqa: S608
                 (self.home / slot).unlink(missing_ok=True)
@@ -295,6 +299,13 @@ class Journal:
         if row is not None and row[0] is not None:
             return io.BytesIO(row[0])
         return ((self.home if ended.failure is None else self.scratch) / ended.slot).open("rb")
+
+    def open_errors(self, ended: Ended) -> IO[bytes]:
+        """Open the error output of a command."""
+        if ended.errors is None:
+            with contextlib.suppress(FileNotFoundError):
+                return (self.scratch / f"{ended.slot}.errors").open("rb")
+        return io.BytesIO(ended.errors or b"")
 
     def find_writer(self, path: str) -> Writer | None:
         query = "SELECT slot, argument, slot IN (SELECT slot FROM run), stamp, planned_ns FROM files WHERE path = ?"

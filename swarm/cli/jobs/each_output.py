@@ -43,19 +43,15 @@ class Printer:
             self._print_output(ended)
             if ended.failure is not None:
                 self.print_failure(ended)
-            elif ended.errors and not is_terminal(sys.stderr):
-                sys.stderr.flush()
-                sys.stderr.buffer.write(ended.errors)
-                sys.stderr.buffer.flush()
-            elif ended.errors:
-                _print_error(ended.errors.decode(errors="replace").removesuffix("\n"))
+            elif ended.errors != b"":
+                self._print_errors(ended)
 
     def finish(self, *remedies: str) -> int:
         """Print the rest and a summary, and return the exit code."""
         self.print_ended()
         total, _, failed = self._journal.count()
         if not failed:
-            self._journal.forget_volatile()
+            self._journal.forget_volatile(are_done=True)
             return ExitCode.OK
         print_notice(f"{failed:,} of {number_of(total, 'command', grouped=True)} failed.")
         for remedy in remedies:
@@ -71,10 +67,21 @@ class Printer:
                 shutil.copyfileobj(output, sys.stdout.buffer)
                 sys.stdout.buffer.flush()
 
+    def _print_errors(self, ended: Ended) -> None:
+        with self._journal.open_errors(ended) as errors:
+            if is_terminal(sys.stderr):
+                for line in errors:
+                    _print_error(line.decode(errors="replace").removesuffix("\n"))
+            else:
+                sys.stderr.flush()
+                shutil.copyfileobj(errors, sys.stderr.buffer)
+                sys.stderr.buffer.flush()
+
     def print_failure(self, ended: Ended) -> None:
-        errors = (ended.errors or b"").decode(errors="replace")
         if ended.failure == NOT_RUN:
             return
+        with self._journal.open_errors(ended) as file:
+            errors = file.read().decode(errors="replace")
         if ended.failure != MISSING_PROGRAM:
             _print_error(f"failed: {quote(os.fsdecode(ended.argument))[:_MAX_SHOWN_CHARS]}: {ended.failure}")
             for line in errors.strip("\n").splitlines():

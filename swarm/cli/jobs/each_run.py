@@ -74,6 +74,7 @@ def _run_in_place(
         timeout_s=definition.timeout_s,
         attempts=definition.attempts or 1,
         has_checkpoint=definition.checkpoint,
+        resumes=not options["force"],
     )
     runner = Runner(template, journal, limits)
     for number, argument in enumerate(inputs, 1):
@@ -90,6 +91,7 @@ def _run_in_place(
             click.echo(template.show(template.list_values(os.fsdecode(command.argument), command.number)))
         print_notice("These would run in this directory, and could change its files.")
         return ExitCode.OK
+    journal.forget_volatile(are_done=False)
     printer = Printer(journal)
     with (
         explain_interruption(),
