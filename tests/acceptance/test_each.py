@@ -192,9 +192,11 @@ def test_a_database_is_not_copied_without_its_log(local_user):
     with closing(sqlite3.connect(local_user.directory / "project/shop.db")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
         refused = each(local_user, "grep -c orders {}", "link.db", "--files", "out")
+        accepted = each(local_user, "head -c 6 {}", "link.db", "--files", "out", "--accept-gaps")
     done = each(local_user, "grep -c orders {}", "shop.db", "--files", "out")
 
     assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (4, True)
+    assert (accepted.returncode, accepted.stdout) == (0, "SQLite"), accepted.stderr
     assert (done.returncode, done.stdout) == (0, "1\n"), done.stderr
 
 

@@ -87,7 +87,9 @@ class Plan:
         self.options: Final = options
         self._journal: Final = journal
         self._roots: Final = _read_roots(options.files)
-        self.selector: Final = Selector(template, options.read, self._roots, journal, is_local=options.is_local)
+        self.selector: Final = Selector(
+            template, options.read, self._roots, journal, is_local=options.is_local, accepts_gaps=options.accepts_gaps
+        )
         self.programs: Final = _find_programs(template)
         scripts = _join_scripts(template.text, [*self.selector.common, *filter(is_own_file, template.arguments)])
         functions = _list_functions(scripts)

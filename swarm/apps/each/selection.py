@@ -59,13 +59,21 @@ class Selector:
     """
 
     def __init__(
-        self, template: Template, read: Sequence[str], roots: Sequence[str], journal: Journal, *, is_local: bool
+        self,
+        template: Template,
+        read: Sequence[str],
+        roots: Sequence[str],
+        journal: Journal,
+        *,
+        is_local: bool,
+        accepts_gaps: bool,
     ) -> None:
         self.named: Final[set[str]] = set()
         self._template: Final = template
         self._roots: Final = roots
         self._journal: Final = journal
         self._is_local: Final = is_local
+        self._accepts_gaps: Final = accepts_gaps
         self._secrets: Final = {} if is_local else list_secrets()
         self._list_sorted: Final = functools.lru_cache(maxsize=100)(_list_sorted)
         self._is_public: Final = functools.lru_cache(maxsize=10_000)(self._check_public)
@@ -129,7 +137,7 @@ class Selector:
     def check_sources(self, paths: Sequence[str], literal: Sequence[str]) -> None:
         for path in paths:
             self.check_size(path)
-            if log := _find_log(path):
+            if not self._accepts_gaps and (log := _find_log(path)):
                 hint = "close the programs that use it, and then open and close it once"
                 raise ConfigurationError(f"a copy of {quote(path)} would lack the changes in {quote(log)}", hint=hint)
             if self._is_local:
