@@ -71,18 +71,8 @@ def save_outcome(
     """
     outcome, files = _read_outcome(value, command)
     saver = _Saver(journal, command, files, overwrites=overwrites)
-    # The judge must not take the directories that are created here for the user's.
-    gaps = judge.list_gaps(command, outcome.trace, {os.fsdecode(entry.path) for entry in outcome.entries})
-    amended = {os.fsdecode(path) for miss, path in outcome.trace.misses if miss is Miss.AMENDED}
     try:
-        saver.stage(outcome.entries)
-        regenerated = saver.list_regenerated(amended)
-        gaps = [gap for gap in gaps if gap.path not in regenerated]
-        if saver.changes_users_file():  # a test would perhaps have protected it
-            gaps += judge.list_gaps(command, Trace([(Miss.PATH, path) for path in outcome.trace.tested]))
-        if gaps:
-            raise Gaps(*gaps)
-        saved = saver.choose_files(outcome.entries, amended)
+        saved = saver.prepare(outcome, judge)
         journal.record_success(command, Success(task, saver.read(outcome.output), outcome.errors, outcome.trace), saved)
     except ApiError as exc:
         if exc.code != RefusalCode.NOT_FOUND:
@@ -161,7 +151,22 @@ class _Saver:
     def read(self, content: bytes | int) -> Content:
         return content if isinstance(content, bytes) else self._files[content]
 
-    def stage(self, entries: Sequence[Output]) -> None:
+    def prepare(self, outcome: Outcome, judge: Judge) -> dict[str, str]:
+        """Write the parts, and return the paths to write, each with its part, or raise ``OutputRefused``."""
+        trace = outcome.trace
+        # The judge must not take the directories that are created here for the user's.
+        gaps = judge.list_gaps(self._command, trace, {os.fsdecode(entry.path) for entry in outcome.entries})
+        amended = {os.fsdecode(path) for miss, path in trace.misses if miss is Miss.AMENDED}
+        self._stage(outcome.entries)
+        regenerated = self._list_regenerated(amended)
+        gaps = [gap for gap in gaps if gap.path not in regenerated]
+        if trace.tested and self._changes_users_file():  # in the shell, a test might have protected it
+            gaps += judge.list_gaps(self._command, Trace([(Miss.PATH, path) for path in trace.tested]))
+        if gaps:
+            raise Gaps(*gaps)
+        return self._choose_files(outcome.entries, amended)
+
+    def _stage(self, entries: Sequence[Output]) -> None:
         for entry in entries:
             path = os.fsdecode(entry.path)
             self._check_place(path, entry)
@@ -180,12 +185,12 @@ class _Saver:
                 self._create_directory(target.parent)
                 self._write(path, entry, self._journal.directory / self._parts[path])
 
-    def list_regenerated(self, amended: set[str]) -> set[str]:
+    def _list_regenerated(self, amended: set[str]) -> set[str]:
         """Return the user's files that the command looked for, but did not need, such as an index that it built."""
         saved = (path for path in amended if self._is_saved(path) or self._is_empty(path))
         return (self._identical - amended).union(saved)
 
-    def changes_users_file(self) -> bool:
+    def _changes_users_file(self) -> bool:
         """Return whether an output would replace or delete a file that neither this input nor this run has written."""
         for path in self._parts.keys() - self._identical:
             writer = self._journal.find_writer(path)
@@ -194,8 +199,7 @@ class _Saver:
                 return True
         return False
 
-    def choose_files(self, entries: Sequence[Output], amended: set[str]) -> dict[str, str]:
-        """Return the paths to write, each with its part, or raise ``OutputRefused``."""
+    def _choose_files(self, entries: Sequence[Output], amended: set[str]) -> dict[str, str]:
         chosen = {}
         modes = {}
         for entry in entries:

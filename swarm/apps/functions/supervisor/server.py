@@ -427,6 +427,10 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
         if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv -n
             return [event, event._replace(operation=Operation.CREATE)]
         return [event]
+    return _list_openings(stop, name, path, flags, mode, is_library=is_library)
+
+
+def _list_openings(stop: Stop, name: str, path: str, flags: int, mode: int, *, is_library: bool) -> list[Event]:
     if name == "openat2":
         flags, mode = struct.unpack("QQ", stop.read(flags, 16))
     creates = bool(flags & os.O_CREAT)
