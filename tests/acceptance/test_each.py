@@ -186,13 +186,22 @@ def test_local_command_runs_again_with_another_helper_or_time_zone(local_user):
     assert [done.stdout for done in runs] == ["00 00\n", "09 09\n", "changed 09\n", "changed changed\n"], runs
 
 
+def test_an_unverifiable_success_is_forgotten_when_its_command_runs_again(local_user):
+    line = "echo {} >> ~/log; [[ {} = a && $(wc -l < ~/log) != 3 ]]"
+
+    for inputs in (["a", "b"], ["a", "--force"], ["a", "b"]):
+        each(local_user, line, *inputs, "-j1", "--files", "out")
+
+    assert (local_user.directory / "log").read_text().split() == list("abaab")
+
+
 def test_a_database_is_not_copied_without_its_log(local_user):
     (local_user.directory / "project").mkdir()
     (local_user.directory / "project/link.db").symlink_to("shop.db")
     with closing(sqlite3.connect(local_user.directory / "project/shop.db")) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE orders (id)")
         refused = each(local_user, "grep -c orders {}", "link.db", "--files", "out")
-        accepted = each(local_user, "head -c 6 {}", "link.db", "--files", "out", "--accept-gaps")
+        accepted = each(local_user, "cmp {} shop.db && head -c 6 {}", "link.db", "--files", "out", "--accept-gaps")
     done = each(local_user, "grep -c orders {}", "shop.db", "--files", "out")
 
     assert (refused.returncode, "would lack the changes in shop.db-wal" in refused.stderr) == (4, True)
@@ -262,6 +271,33 @@ def test_overwrite_does_not_defeat_a_guard(user):
     assert (refused.returncode, refused.stderr.count("; add --read 'out/{/}")) == (4, len(GUARDS)), refused.stderr
     assert (remedied.returncode, named.returncode, kept) == (0, 0, before), (remedied, named)
     assert (replaced.returncode, (project / "out/a").read_text()) == (0, GUARDS["a"]), replaced.stderr
+
+
+#: In the shell, each of these depends on a directory or a file that exists.
+DEPENDENTS = {
+    "a": "[ -d out/a ] || { mkdir out/a; echo new > out/a/r; }",
+    "b": "mkdir out/b.new; mv out/b.new out/b",
+    "c": "mkdir $TMPDIR/c; cp -r $TMPDIR/c out/c",
+    "d": "rm -rf out/d; mkdir out/d",
+    "e": "cp -n $0 out/; gzip out/e",
+}
+
+
+@in_either_place
+def test_a_path_that_a_command_would_have_used_is_a_gap_although_it_creates_it(user):
+    project = user.directory / "project"
+    write_files(project, DEPENDENTS | {f"out/{name}/r": "mine" for name in "abcd"} | {"out/e": "mine"})
+    before = read_files(project)
+    arguments = ["bash {}", *DEPENDENTS, "--files", "out", "--overwrite"]
+
+    refused = each(user, *arguments)
+    kept = read_files(project)
+    remedied = each(user, *arguments, "--read", "out/{}")
+
+    assert (refused.stderr.count("; add --read 'out/{/}'"), kept) == (len(DEPENDENTS), before), refused.stderr
+    names = sorted(str(path.relative_to(project / "out")) for path in project.glob("out/**/*"))
+    assert names == ["a", "a/r", "b", "b/b.new", "b/r", "c", "c/c", "c/r", "d", "e.gz"], remedied.stderr
+    assert gzip.decompress((project / "out/e.gz").read_bytes()) == b"mine"
 
 
 @pytest.mark.sandbox

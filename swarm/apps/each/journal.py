@@ -281,9 +281,11 @@ class Journal:
         query = "UPDATE run SET is_done = 1, failure = ?, errors = ?, output = ? WHERE number = ?"
         self._db.execute(query, (failure, *inline, command.number))
 
-    def forget_volatile(self, *, are_done: bool) -> None:
-        """Forget the earlier successes that cannot be verified, of this run's finished or waiting commands."""
-        slots = f"SELECT slot FROM run JOIN traces USING (slot) WHERE is_volatile AND is_done = {are_done}"  # noqa: S608
+    def forget_volatile(self, *, only_waiting: bool = False) -> None:
+        """Forget the successes of this run's commands that cannot be verified, so that no later run skips those."""
+        slots = "SELECT slot FROM run JOIN traces USING (slot) WHERE is_volatile"
+        if only_waiting:
+            slots += " AND NOT is_done"
         with self._write():
             for (slot,) in self._db.execute(f"{slots} AND slot IN (SELECT slot FROM finished WHERE output IS NULL)"):  # noqa: S608
                 (self.home / slot).unlink(missing_ok=True)

@@ -156,12 +156,14 @@ class _Saver:
         trace = outcome.trace
         # The judge must not take the directories that are created here for the user's.
         gaps = judge.list_gaps(self._command, trace, {os.fsdecode(entry.path) for entry in outcome.entries})
+        tested = [(Miss.PATH, path) for path in trace.tested if self._is_users(os.fsdecode(path))]
+        guards = judge.list_gaps(self._command, Trace(tested))
         amended = {os.fsdecode(path) for miss, path in trace.misses if miss is Miss.AMENDED}
         self._stage(outcome.entries)
         regenerated = self._list_regenerated(amended)
         gaps = [gap for gap in gaps if gap.path not in regenerated]
-        if trace.tested and self._changes_users_file():  # in the shell, a test might have protected it
-            gaps += judge.list_gaps(self._command, Trace([(Miss.PATH, path) for path in trace.tested]))
+        if guards and any(map(self._is_users, self._parts.keys() - self._identical)):  # the shell might have kept it
+            gaps += guards
         if gaps:
             raise Gaps(*gaps)
         return self._choose_files(outcome.entries, amended)
@@ -189,15 +191,6 @@ class _Saver:
         """Return the user's files that the command looked for, but did not need, such as an index that it built."""
         saved = (path for path in amended if self._is_saved(path) or self._is_empty(path))
         return (self._identical - amended).union(saved)
-
-    def _changes_users_file(self) -> bool:
-        """Return whether an output would replace or delete a file that neither this input nor this run has written."""
-        for path in self._parts.keys() - self._identical:
-            writer = self._journal.find_writer(path)
-            is_output = writer is not None and writer.is_intact and (writer.is_in_run or self._is_own(path))
-            if not is_output and os.path.lexists(self._journal.directory / path):
-                return True
-        return False
 
     def _choose_files(self, entries: Sequence[Output], amended: set[str]) -> dict[str, str]:
         chosen = {}
@@ -260,6 +253,13 @@ class _Saver:
         """Return whether a path is as a command with the same input has written it."""
         writer = self._journal.find_writer(path)
         return writer is not None and writer.is_intact and writer.argument == self._command.argument
+
+    def _is_users(self, path: str) -> bool:
+        """Return whether a path exists, and is an output of neither this input nor this run."""
+        writer = self._journal.find_writer(path)
+        if writer is not None and writer.is_intact:
+            return not (writer.is_in_run or writer.argument == self._command.argument)
+        return os.path.lexists(self._journal.directory / path)
 
     def _is_saved(self, path: str) -> bool:
         writer = self._journal.find_writer(path)

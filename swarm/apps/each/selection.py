@@ -198,7 +198,7 @@ class Selector:
 
     def _check_public(self, path: str) -> bool:
         """Return whether a path may be sent although the user has not named it with ``--read``."""
-        if _find_log(path) is not None:
+        if not self._accepts_gaps and _find_log(path):
             return False
         if self._is_local:
             return True

@@ -295,6 +295,8 @@ class _Lexer:
             openers.append(piece[-1])
 
     def _add_operator(self, piece: str) -> None:
+        if piece[0] in "<>" and self._word is not None and self._word.text.isdigit():  # as in exec 3<
+            self._word = None
         if piece[0] == "<":
             self._end_word(self.arguments)
         elif piece == ">":

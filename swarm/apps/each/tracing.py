@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import json
 import os
 import zlib
@@ -25,6 +26,7 @@ from swarm.content.layout import Layout, find_root
 _MAX_STAMPS: Final = 2_000
 _OPENING: Final = frozenset({Operation.READ, Operation.RUN, Operation.MOVE})
 _AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRITE})
+_TESTING: Final = frozenset({Operation.ENTER, Operation.TEST})
 _EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK})
 _CREATING: Final = _AMENDING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
@@ -133,12 +135,12 @@ class Tracer:
         name = os.fsencode(os.path.relpath(path, get_directory(command)))
         if is_cache(os.fsdecode(name)) or self._is_machines_own(path, command, workspace):
             return
-        if miss := _find_miss(use):
+        if miss := _find_miss(use, is_compared=command.is_compared):
             trace.misses.append((miss, os.path.dirname(name) if miss is Miss.DESTINATION else name))
         if _is_tested_output(use):
             trace.tested.append(name)
         is_covered = name in command.selected or (is_globbed and name in command.globbed)
-        if Operation.LIST in use.operations and not is_covered:
+        if _is_listed(use) and not is_covered:
             trace.listed[name] = []
 
     def _is_machines_own(self, path: str, command: Command, workspace: Workspace) -> bool:
@@ -203,23 +205,37 @@ def _stamp_use(log: Path | None, operation: Operation, path: str) -> str:
 
 
 def _is_tested_output(use: _Use) -> bool:
-    is_tested = use.operations[0] is Operation.TEST or not _EXCLUSIVE.isdisjoint(use.operations)
-    return is_tested and not use.stamp and (os.path.isfile(use.path) or os.path.islink(use.path))
+    is_tested = use.operations[0] in _TESTING or not _EXCLUSIVE.isdisjoint(use.operations)
+    return is_tested and not use.stamp and os.path.lexists(use.path)
 
 
-def _find_miss(use: _Use) -> Miss | None:
+def _is_listed(use: _Use) -> bool:
+    """Return whether a directory's members matter. After ``rm -rf out; mkdir out``, the shell has none of them."""
+    is_cleared = not use.stamp and Operation.REMOVE in _list_before_creation(use) and os.path.isdir(use.path)
+    return is_cleared or Operation.LIST in use.operations
+
+
+def _list_before_creation(use: _Use) -> list[Operation]:
+    return list(itertools.takewhile(lambda operation: operation not in _CREATING, use.operations))
+
+
+def _find_miss(use: _Use, *, is_compared: bool) -> Miss | None:
     """Return how a path that was missing would have mattered, unless it is only an output that has been tested."""
     if use.stamp:
         return None
-    operations = use.operations
-    first = next((index for index, operation in enumerate(operations) if operation in _CREATING), None)
-    if first is None:
+    earlier = _list_before_creation(use)
+    if earlier == use.operations:
         return Miss.PATH
+    creation = use.operations[len(earlier)]
     if not os.path.isdir(os.path.dirname(use.path)):
         return Miss.DESTINATION
-    if Operation.REMOVE in operations[:first] or operations[first] is Operation.MAKE_DIRECTORY:
+    if Operation.REMOVE in earlier:
         return None
-    is_emptied = operations[first] is Operation.WRITE and Operation.TRUNCATE in operations  # as by sort -o
-    if operations[first] in _AMENDING and not is_emptied:
+    if os.path.isdir(use.path):  # cp -r and mv would have put it within an existing one
+        return Miss.PATH if Operation.ENTER in earlier or creation is Operation.REPLACE else None
+    is_emptied = creation is Operation.WRITE and Operation.TRUNCATE in use.operations  # as by sort -o
+    if creation in _AMENDING and not is_emptied:
         return Miss.AMENDED
-    return None if _OPENING.isdisjoint(operations[:first]) else Miss.PATH
+    # As after cp -n a b; gzip b. A spot check cannot compare the random name of a temporary file.
+    is_consumed = bool(earlier) and not (is_compared or os.path.lexists(use.path))
+    return Miss.PATH if is_consumed or not _OPENING.isdisjoint(earlier) else None

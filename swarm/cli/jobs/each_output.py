@@ -51,7 +51,7 @@ class Printer:
         self.print_ended()
         total, _, failed = self._journal.count()
         if not failed:
-            self._journal.forget_volatile(are_done=True)
+            self._journal.forget_volatile()
             return ExitCode.OK
         print_notice(f"{failed:,} of {number_of(total, 'command', grouped=True)} failed.")
         for remedy in remedies:
@@ -68,27 +68,32 @@ class Printer:
                 sys.stdout.buffer.flush()
 
     def _print_errors(self, ended: Ended) -> None:
+        if is_terminal(sys.stderr):
+            for line in self._read_errors(ended):
+                _print_error(line)
+            return
         with self._journal.open_errors(ended) as errors:
-            if is_terminal(sys.stderr):
-                for line in errors:
-                    _print_error(line.decode(errors="replace").removesuffix("\n"))
-            else:
-                sys.stderr.flush()
-                shutil.copyfileobj(errors, sys.stderr.buffer)
-                sys.stderr.buffer.flush()
+            sys.stderr.flush()
+            shutil.copyfileobj(errors, sys.stderr.buffer)
+            sys.stderr.buffer.flush()
 
     def print_failure(self, ended: Ended) -> None:
         if ended.failure == NOT_RUN:
             return
-        with self._journal.open_errors(ended) as file:
-            errors = file.read().decode(errors="replace")
         if ended.failure != MISSING_PROGRAM:
             _print_error(f"failed: {quote(os.fsdecode(ended.argument))[:_MAX_SHOWN_CHARS]}: {ended.failure}")
-            for line in errors.strip("\n").splitlines():
-                _print_error(f"  {escape_line(line.expandtabs())}")
-        elif errors not in self._missing:
+            for line in self._read_errors(ended):
+                for part in line.splitlines():  # a progress bar ends its lines with carriage returns
+                    _print_error(f"  {escape_line(part.expandtabs())}")
+        elif (errors := "\n".join(self._read_errors(ended))) not in self._missing:
             self._missing.add(errors)
             _print_error(f"failed: {escape_line(errors)}\n{_PROGRAM_REMEDY}")
+
+    def _read_errors(self, ended: Ended) -> Iterator[str]:
+        """Yield the lines of a command's error output. A very long one comes in parts."""
+        with self._journal.open_errors(ended) as errors:
+            while line := errors.readline(_READ_BYTES):
+                yield line.decode(errors="replace").removesuffix("\n")
 
 
 @contextmanager

@@ -91,7 +91,7 @@ def _run_in_place(
             click.echo(template.show(template.list_values(os.fsdecode(command.argument), command.number)))
         print_notice("These would run in this directory, and could change its files.")
         return ExitCode.OK
-    journal.forget_volatile(are_done=False)
+    journal.forget_volatile(only_waiting=True)
     printer = Printer(journal)
     with (
         explain_interruption(),

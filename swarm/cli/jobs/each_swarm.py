@@ -159,6 +159,7 @@ class Run:
         if self._options["dry_run"]:
             _print_plan(self._plan, self._list_allowed())
             return self._print_refused()
+        self._journal.forget_volatile(only_waiting=True)
         if not (self._plan.options.is_local or self._options["force"]):
             for earlier in self._journal.list_submitted():
                 self._collect(earlier)

@@ -424,18 +424,18 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
     if operand.operation is not None:
         is_private = operand.operation is Operation.MAKE_DIRECTORY and not flags & 0o077  # this is its mode
         event = Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)
-        if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv -n
+        if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv, with or without -n
             return [event, event._replace(operation=Operation.CREATE)]
         return [event]
-    return _list_openings(stop, name, path, flags, mode, is_library=is_library)
+    return _list_open_events(stop, name, path, flags, mode, is_library=is_library)
 
 
-def _list_openings(stop: Stop, name: str, path: str, flags: int, mode: int, *, is_library: bool) -> list[Event]:
+def _list_open_events(stop: Stop, name: str, path: str, flags: int, mode: int, *, is_library: bool) -> list[Event]:
     if name == "openat2":
         flags, mode = struct.unpack("QQ", stop.read(flags, 16))
     creates = bool(flags & os.O_CREAT)
     if flags & os.O_PATH and flags & os.O_DIRECTORY:  # cp and mv ask in this way whether their target is a directory
-        return [Event(Operation.TEST, path, False, False, is_library)]
+        return [Event(Operation.ENTER, path, False, False, is_library)]
     if flags & (os.O_PATH | os.O_DIRECTORY) or not flags & (WRITING_FLAGS | os.O_CREAT):  # O_TMPFILE has the second
         return [Event(Operation.READ, path, False, False, is_library)]
     if creates and flags & WRITING_FLAGS == os.O_RDWR:  # as databases are opened

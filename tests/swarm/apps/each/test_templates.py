@@ -108,6 +108,10 @@ def test_programs_are_told_from_arguments_and_targets():
     assert "out/{/}" in template.targets
 
 
+def test_a_descriptor_is_not_a_program():
+    assert Template("exec 3< {}; head -n 3 <&3").programs == ["head"]
+
+
 @pytest.mark.parametrize(
     ("text", "patterns"),
     [
