@@ -242,7 +242,7 @@ def test_earlier_outputs_are_seen_by_a_guard_and_are_never_left_in_silence(calle
     second = each(caller, *arguments, files={"a": "3\n"})
 
     assert (first.returncode, (caller.directory / "project/out/a.kept").read_text()) == (0, "mine"), first.stderr
-    assert (second.returncode, "out/a.ab" in second.stderr) == (4, True), second.stderr
+    assert (second.returncode, sorted(os.listdir(caller.directory / "project/out"))) == (0, ["a.aa", "a.kept"]), second
 
 
 #: In the shell, each of these keeps a file that exists.
@@ -300,14 +300,67 @@ def test_a_path_that_a_command_would_have_used_is_a_gap_although_it_creates_it(u
     assert gzip.decompress((project / "out/e.gz").read_bytes()) == b"mine"
 
 
-@pytest.mark.sandbox
-def test_a_program_that_tests_for_its_output_replaces_its_earlier_one(caller, lab):
-    runs = [
-        each(caller, "cp {} out/; gzip -k out/{}", "a", "--files", "out", files={"a": text}) for text in ("1", "22")
-    ]
+#: Each script, and the content of ``out/NAME/x`` after it has run with the input 1, and then with 22.
+REPEATED = {
+    "plain": ("cp $1 $o/x; touch $o/.hidden", "22"),
+    "sorted": ("sort -o $o/x $1; cat $o/x", "22"),
+    "renamed": ("cp $1 $o/new; mv $o/new $o/x; cat $o/x", "22"),
+    "cleared": ("rm -r $o; mkdir $o; cp $1 $o/x; cp $1 $o/$(cat $1)", "22"),
+    "refusing": ("set -C; cat $1 > $o/x", "22"),
+    "kept": ("cp -n $1 $o/x", "1"),
+    "skipped": ("[ -s $o/x ] || cp $1 $o/x", "1"),
+}
+#: These need the content of their earlier output.
+NEEDING = {
+    "appended": ("cat $1 >> $o/x", "1\n22"),
+    "backed-up": ("cp -b $1 $o/x", "22"),
+    "read": ("cp $1 $o/new; mv -n $o/new $o/x; cat $o/x", "1"),
+    "protected": ("cp -n $1 $o/x; chmod 600 $o/x", "1"),
+    "moved": ("mv $o $o.old; mkdir $o; cp $1 $o/x", "22"),
+}
 
-    assert [done.returncode for done in runs] == [0, 0], runs
-    assert gzip.decompress((caller.directory / "project/out/a.gz").read_bytes()) == b"22"
+
+@in_either_place
+def test_a_repeated_command_finds_its_earlier_outputs(user):
+    out = user.directory / "project/out"
+    cases = REPEATED | NEEDING
+    scripts = {f"{name}.sh": f"o=out/{name}; mkdir -p $o; {script}" for name, (script, _) in cases.items()}
+    scripts["moved.sh"] = "[ -e out/moved ] || { mkdir out/moved; cp $1 out/moved/x; exit; }; " + scripts["moved.sh"]
+    arguments = ["bash {}.sh {}", *cases, "--files", "out"]
+
+    first = each(user, *arguments, files=scripts | dict.fromkeys(cases, "1\n"))
+    second = each(user, *arguments, files=dict.fromkeys(cases, "22\n"))
+    texts = {name: (out / name / "x").read_text().strip() for name in cases}
+    remedied = each(user, *arguments, "--read", "out/{}")
+
+    assert (first.returncode, second.stdout) == (0, "22\n22\n"), first.stderr + second.stderr
+    assert texts == {name: text for name, (_, text) in REPEATED.items()} | dict.fromkeys(NEEDING, "1"), second.stderr
+    assert (second.stderr.count("it needs an earlier output"), second.stderr.count("; add --read")) == (5, 5)
+    assert sorted(os.listdir(out / "cleared")) == ["22", "x"]
+    assert {name: (out / name / "x").read_text().strip() for name in cases} == {
+        name: text for name, (_, text) in cases.items()
+    }, remedied.stderr
+    assert [(out / name).read_text() for name in ("backed-up/x~", "moved.old/x")] == ["1\n", "1\n"]
+
+
+@pytest.mark.sandbox
+@pytest.mark.parametrize("options", [[], ["--checkpoint"]])
+def test_gzip_replaces_its_earlier_output(caller, lab, options):
+    arguments = ["gzip -k {}", "a", "--files", ".", *options]
+
+    runs = [each(caller, *arguments, files=files) for files in ({"a": "1"}, {"a": "22"}, {})]
+
+    assert [(done.returncode, done.stderr[:9]) for done in runs] == [(0, ""), (0, ""), (0, "Unchanged")], runs
+    assert gzip.decompress((caller.directory / "project/a.gz").read_bytes()) == b"22"
+
+
+@pytest.mark.sandbox
+def test_a_remedy_for_an_earlier_output_runs_the_command_instead_of_collecting_it(caller, lab):
+    arguments = ["echo {} > out/{}; cat out/a; :", "--files", "out"]
+
+    runs = [each(caller, *arguments, *more) for more in (["a"], ["b"], ["b", "--read", "{//}/out/a"])]
+
+    assert [(done.returncode, done.stdout) for done in runs] == [(0, "a\n"), (4, ""), (0, "a\n")], runs
 
 
 #: Each script exits with 0 although it lacks something, or has an effect that cannot be returned.

@@ -20,6 +20,7 @@ from swarm.system.text.shell import quote
 SHELL: Final = "bash"
 #: The ``mode`` of an output that a command has deleted.
 DELETED: Final = 0
+MAX_STUBS: Final = 2_000
 #: The cause of a failure whose error output names the program.
 MISSING_PROGRAM: Final = "a program is missing"
 
@@ -43,6 +44,15 @@ class Source(msgspec.Struct, frozen=True, omit_defaults=True):
     span: tuple[int, int] | None = None
 
 
+class Stub(msgspec.Struct, frozen=True, array_like=True):
+    """An earlier output, without its content. A guard such as ``cp -n`` finds it, and nothing has to be sent."""
+
+    path: bytes
+    mode: int
+    size_bytes: int
+    modified_ns: int
+
+
 class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One input's command. It has all that a later reader of its result needs."""
 
@@ -61,6 +71,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     directories: tuple[bytes, ...] = ()
     #: None of them is within another.
     sources: tuple[Source, ...] = ()
+    #: The intact outputs that earlier commands with its input have left in those directories.
+    stubs: tuple[Stub, ...] = ()
     #: The programs that it needs, and the directories that come first on ``PATH``.
     programs: tuple[str, ...] = ()
     search_path: tuple[str, ...] = ()
@@ -118,7 +130,7 @@ class Trace(msgspec.Struct, frozen=True, omit_defaults=True):
     stamps: dict[bytes, str] = {}
     #: Its result may depend on something else, such as a server.
     is_volatile: bool = False
-    #: The outputs that it has created after a test for an existing one, as ``cp -n`` does.
+    #: The outputs and stubs whose existence it has checked, as ``cp -n`` does.
     tested: list[bytes] = []
 
 

@@ -37,6 +37,7 @@ CREATE TABLE IF NOT EXISTS finished (slot TEXT PRIMARY KEY, version TEXT, task T
 CREATE TABLE IF NOT EXISTS traces (slot TEXT PRIMARY KEY, trace BLOB, is_volatile INTEGER);
 CREATE TABLE IF NOT EXISTS files (path BLOB PRIMARY KEY, slot TEXT, argument BLOB, stamp TEXT, planned_ns INTEGER);
 CREATE INDEX IF NOT EXISTS files_by_slot ON files (slot);
+CREATE INDEX IF NOT EXISTS files_by_argument ON files (argument);
 CREATE TABLE IF NOT EXISTS detached (slot TEXT PRIMARY KEY, version TEXT, job TEXT);
 CREATE TABLE IF NOT EXISTS parts (run TEXT, temporary BLOB, path BLOB, replaced TEXT, is_ready INTEGER);
 CREATE INDEX IF NOT EXISTS parts_by_path ON parts (run, path);
@@ -197,6 +198,11 @@ class Journal:
         return {
             os.fsdecode(path) for (path,) in self._db.execute("SELECT path FROM files WHERE slot = ?", (command.slot,))
         }
+
+    def list_intact(self, argument: bytes) -> list[str]:
+        """Return the paths that any command with an input has written, and that have not changed since."""
+        rows = self._db.execute("SELECT path, stamp FROM files WHERE argument = ? ORDER BY path", (argument,))
+        return [os.fsdecode(path) for path, stamp in rows if self._stamp(path) == stamp]
 
     def find_finished(self, command: Command, task: str | None = None) -> Trace | None:
         """Return a command's trace if this version has succeeded, in any task or a given one, and has its files."""

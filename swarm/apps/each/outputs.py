@@ -108,12 +108,15 @@ class Outputs:
     def _check(self, path: str) -> str | None:
         name = self._name(path)
         kind = stat.S_IFMT(self._stamps.get(path, (DELETED,))[0])
-        given = self._workspace.given
-        if problem := check_output(name, self._roots, lambda one: f"{self._workspace.directory}/{one}" not in given):
+        if problem := check_output(name, self._roots, self._is_new):
             return problem
         if kind == stat.S_IFLNK:
             return check_link(name, os.readlink(path), self._command)
         return None if kind in (DELETED, stat.S_IFDIR, stat.S_IFREG) else "it is not a regular file"
+
+    def _is_new(self, name: str) -> bool:
+        path = f"{self._workspace.directory}/{name}"
+        return path not in self._workspace.given or path in self._workspace.stubbed
 
     def _describe(self, path: str, started_ns: int) -> Output:
         name = os.fsencode(self._name(path))

@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from swarm.apps.each.formats import SHELL, Command, Source, check_hidden, compute_digest, is_within
+from swarm.apps.each.formats import MAX_STUBS, SHELL, Command, Source, Stub, check_hidden, compute_digest, is_within
 from swarm.apps.each.in_place import list_settings
 from swarm.apps.each.journal import Journal
 from swarm.apps.each.selection import Selector, is_copied, is_own_file
@@ -149,6 +149,7 @@ class Plan:
             command,
             directories=tuple(map(os.fsencode, self._list_directories(words, paths))),
             sources=tuple(_describe_source(path, is_shared=is_shared) for path, is_shared in paths.items()),
+            stubs=tuple(itertools.islice(self._list_stubs(command, paths), MAX_STUBS)),
             globbed=tuple(map(os.fsencode, globbed)),
             selected=tuple(map(os.fsencode, selected)),
         )
@@ -195,6 +196,13 @@ class Plan:
         found = (one for path in paths for one in (path, os.path.dirname(path)) if not os.path.isabs(one))
         inside = (one for one in found if os.path.isdir(one) and is_within(one, self._roots))
         return sorted({one for one in inside if one not in self._roots and not is_within(one, sources)})
+
+    def _list_stubs(self, command: Command, sources: Collection[str]) -> Iterator[Stub]:
+        # With --accept-gaps, nothing would keep a command from reading one.
+        for path in [] if command.accepts_gaps else self._journal.list_intact(command.argument):
+            status = os.lstat(path)
+            if stat.S_ISREG(status.st_mode) and is_within(path, self._roots) and not is_within(path, sources):
+                yield Stub(os.fsencode(path), stat.S_IMODE(status.st_mode), status.st_size, status.st_mtime_ns)
 
     def _list_stamps(self, paths: Iterable[str]) -> Iterator[object]:
         for top in paths:

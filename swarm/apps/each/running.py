@@ -48,6 +48,10 @@ class CommandFailed(Exception):
         return str(self.args[0])
 
 
+class _MetStub(Exception):
+    """A command has failed after finding an earlier output, which ``gzip`` and ``ffmpeg`` refuse to replace."""
+
+
 class MissingProgram(ImportError):
     """A worker lacks a program. As for a missing module, another worker gets the call."""
 
@@ -97,6 +101,13 @@ class _Runner:
             raise WorkerFault("its worker cannot observe commands")
 
     def run(self, command: Command, uploads: Sequence[Path]) -> tuple[bytes, list[File]]:
+        with contextlib.suppress(_MetStub):
+            return self._run_once(command, uploads)
+        if self._checkpoint is not None:
+            remove(f"{self._checkpoint}/state")
+        return self._run_once(msgspec.structs.replace(command, stubs=()), uploads)
+
+    def _run_once(self, command: Command, uploads: Sequence[Path]) -> tuple[bytes, list[File]]:
         workspace = self._choose_workspace(command)
         variables = self._list_variables(command, workspace)
         record = Record(
@@ -112,6 +123,10 @@ class _Runner:
             stamps.pop(self._output, None)
             kept = None if self._checkpoint else self._temporary
             outputs = Outputs(command, workspace, stamps, record.changed or (), output=self._output, kept=kept)
+            if record.has_read_stub:
+                raise CommandFailed("it needs an earlier output", outputs.encode_failure(b"", record.trace))
+            if code and record.has_met_stub:
+                raise _MetStub
             errors = read_end(self._errors, MAX_ERROR_BYTES)
             errors += _check_success(command, code, errors, record, outputs)
             return outputs.encode_success(errors, record.trace, started_ns), outputs.files

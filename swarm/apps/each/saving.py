@@ -14,6 +14,7 @@ import msgspec
 
 from swarm.apps.each.formats import (
     DELETED,
+    MAX_STUBS,
     Command,
     Content,
     Miss,
@@ -166,7 +167,14 @@ class _Saver:
             gaps += guards
         if gaps:
             raise Gaps(*gaps)
-        return self._choose_files(outcome.entries, amended)
+        return self._list_kept(trace) | self._choose_files(outcome.entries, amended)
+
+    def _list_kept(self, trace: Trace) -> dict[str, str]:
+        """Return the command's earlier outputs that it has found as stubs, and has left, with their directories."""
+        earlier = self._journal.list_files(self._command) if self._command.stubs else set()
+        tested = set(map(os.fsdecode, trace.tested))
+        kept = (path for path in earlier if path in tested or (self._journal.directory / path).is_dir())
+        return {path: path for path in kept if self._is_own(path)}
 
     def _stage(self, entries: Sequence[Output]) -> None:
         for entry in entries:
@@ -255,10 +263,12 @@ class _Saver:
         return writer is not None and writer.is_intact and writer.argument == self._command.argument
 
     def _is_users(self, path: str) -> bool:
-        """Return whether a path exists, and is an output of neither this input nor this run."""
+        """Return whether a path exists, and is neither one of the stubs nor another output of this run."""
         writer = self._journal.find_writer(path)
         if writer is not None and writer.is_intact:
-            return not (writer.is_in_run or writer.argument == self._command.argument)
+            if writer.argument == self._command.argument:
+                return len(self._command.stubs) >= MAX_STUBS
+            return not writer.is_in_run
         return os.path.lexists(self._journal.directory / path)
 
     def _is_saved(self, path: str) -> bool:
@@ -322,7 +332,7 @@ class _Saver:
                 return f"the command did not get {quote(kept)}"
             if not target.is_dir() and target.lstat().st_mtime_ns > command.planned_ns:
                 return "it has changed since the command was submitted"
-        elif self._parts[path] == "" or (self._journal.is_source(path) and not self._is_own(path)):
+        elif (self._parts[path] == "" or self._journal.is_source(path)) and not self._is_own(path):
             return "it is another command's input, or was not sent"
         if self._overwrites:
             return None

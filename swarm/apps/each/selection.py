@@ -187,9 +187,7 @@ class Selector:
         return {
             path: word
             for path, word in pairs
-            if is_own_file(path)
-            and not find_root(path, [".."])
-            and (word in template.tested or not self._is_earlier_output(path))
+            if is_own_file(path) and not find_root(path, [".."]) and not self._is_earlier_output(path)
         }
 
     def _is_earlier_output(self, path: str) -> bool:

@@ -72,8 +72,6 @@ class Word:
     text: str = ""
     pattern: str = ""
     is_computed: bool = False
-    #: The first word of its simple command.
-    program: str = ""
 
     @property
     def has_wildcards(self) -> bool:
@@ -88,7 +86,6 @@ class Template:
         programs: The words with which its simple commands start. Some may be built into the shell.
         arguments: Its other words that may name files, apart from the targets of redirections.
         targets: Those targets.
-        tested: The arguments of ``test`` and its kin.
         patterns: The arguments that bash matches with files. It is empty unless all of them are known.
 
     Raises:
@@ -104,7 +101,6 @@ class Template:
         self.arguments: Final = _list_plain(lexer.arguments)
         self.targets: Final = [word.text for word in lexer.targets if not word.is_computed]
         self.patterns: Final = _list_patterns(lexer.arguments) if _OBSCURING.isdisjoint(self.programs) else []
-        self.tested: Final = {word.text for word in lexer.arguments if word.program in ("[", "[[", "test")}
         self._evaluates: Final = _EVALUATING.search(self.text) is not None
         script = self.build_script(dict.fromkeys(VARIABLES, "1"), is_path=False)
         checked = subprocess.run([find_shell(), "-nc", script], capture_output=True, check=False)
@@ -320,7 +316,6 @@ class _Lexer:
                 self._openers.append("case")
             elif word.text == "esac" and self._openers[-1] == "case":
                 self._openers.pop()
-            word.program = self.programs[-1].text if self.programs else ""
             (self.arguments if is_prefix else self._expected).append(word)
             if not is_prefix:
                 self._expected = self.arguments

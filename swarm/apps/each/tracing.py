@@ -6,6 +6,7 @@ import functools
 import itertools
 import json
 import os
+import stat
 import zlib
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
@@ -29,6 +30,8 @@ _AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRI
 _TESTING: Final = frozenset({Operation.ENTER, Operation.TEST})
 _EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK})
 _CREATING: Final = _AMENDING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REPLACE}
+_CHECKING: Final = _TESTING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY}
+_WITHOUT_CONTENT: Final = _CHECKING | {Operation.REMOVE, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
 _UNCONDITIONAL: Final = {
     Kind.NETWORK: "it tried to reach {}, but its worker has no network",
@@ -48,6 +51,8 @@ class _Use(NamedTuple):
     path: str
     stamp: str
     operations: list[Operation]
+    #: Those operations that have found it with that stamp.
+    on_original: set[Operation]
 
 
 class _UsersMachine(Surroundings):
@@ -110,12 +115,14 @@ class Tracer:
             elif Operation.LIST in use.operations or not os.path.isdir(path):
                 trace.stamps[os.fsencode(path)] = use.stamp
         _add_given_names(trace, workspace)
+        read, met = _divide_stubs(uses, workspace)
+        trace.misses.extend((_find_stub_miss(uses[path]), workspace.name(path)) for path in read)
+        trace.tested.extend(map(workspace.name, met))
         if supervision.repeatable_from or len(trace.stamps) > _MAX_STAMPS:
             trace = Trace(trace.misses, trace.listed, is_volatile=True, tested=trace.tested)
         changed = {path for operation, path in call.uses.operations if operation not in READING}
-        return Record(
-            trace, changed, {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
-        )
+        created = {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
+        return Record(trace, changed, created, has_read_stub=bool(read), has_met_stub=bool(met))
 
     def _group_uses(self, stamps: Mapping[tuple[Operation, str], str], workspace: Workspace) -> dict[str, _Use]:
         """Return what has happened to each path, apart from this process's own."""
@@ -125,7 +132,10 @@ class Tracer:
             if path == f"{workspace.prefix}/swarm-command":  # the standard output of a command with a checkpoint
                 continue
             if is_copy or not find_root(path, [*self._own, self._surroundings.temporary]):
-                uses.setdefault(path, _Use(path, stamp, [])).operations.append(operation)
+                use = uses.setdefault(path, _Use(path, stamp, [], set()))
+                use.operations.append(operation)
+                if stamp == use.stamp:
+                    use.on_original.add(operation)
         return uses
 
     def _add_use(self, trace: Trace, command: Command, workspace: Workspace, use: _Use, *, is_globbed: bool) -> None:
@@ -202,6 +212,28 @@ def _stamp_use(log: Path | None, operation: Operation, path: str) -> str:
         with log.open("a") as file:
             file.write(f"\n{json.dumps([operation.name, path, stamp])}")
     return stamp
+
+
+def _divide_stubs(uses: Mapping[str, _Use], workspace: Workspace) -> tuple[list[str], list[str]]:
+    """Return the stubs whose content a command has needed, and those whose existence it has checked."""
+    read = []
+    met = []
+    for path in sorted(uses.keys() & workspace.stubbed):
+        use = uses[path]
+        if stat.S_ISDIR(workspace.given[path][0]):
+            is_read = Operation.MOVE in use.operations
+        else:
+            others = use.on_original - _WITHOUT_CONTENT  # sort -o opens its output, and then empties it
+            is_read = workspace.given[path][1] > 0 and others not in (set(), {Operation.WRITE, Operation.TRUNCATE})
+        if is_read:
+            read.append(path)
+        elif not _CHECKING.isdisjoint(use.on_original):
+            met.append(path)
+    return read, met
+
+
+def _find_stub_miss(use: _Use) -> Miss:
+    return Miss.AMENDED if Operation.APPEND in use.on_original else Miss.PATH
 
 
 def _is_tested_output(use: _Use) -> bool:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarm.apps.each.formats import Command, Source, Trace
+from swarm.apps.each.formats import Command, Source, Stub, Trace
 from swarm.apps.functions.file_events import UNOBSERVED
 from swarm.content.layout import find_root
 from swarm.system.process.retention import delete_tree
@@ -30,6 +30,9 @@ class Record(NamedTuple):
     trace: Trace
     changed: set[str] | None
     created: set[str]
+    #: It has needed the content of a stub, or has only found one where it wanted to create something.
+    has_read_stub: bool = False
+    has_met_stub: bool = False
 
 
 class Workspace:
@@ -41,6 +44,7 @@ class Workspace:
     Attributes:
         directory: The working directory.
         given: The paths that were given to the current command.
+        stubbed: Its stubs, and the directories that exist only for those.
     """
 
     def __init__(self, prefix: str, command: Command) -> None:
@@ -48,6 +52,7 @@ class Workspace:
         self.directory: Final = prefix + get_directory(command).rstrip("/")
         self._home: Final = prefix + os.fsdecode(command.home) if command.home else None
         self.given: Stamps = {}
+        self.stubbed: set[str] = set()
         self._kept: Stamps = {}
         self._shared: list[tuple[bytes, int]] = []
         #: The directories among the shared sources, with all of their members.
@@ -56,6 +61,9 @@ class Workspace:
 
     def locate(self, path: bytes) -> str:
         return os.path.normpath(os.path.join(self.directory, os.fsdecode(path)))
+
+    def name(self, path: str) -> bytes:
+        return os.fsencode(os.path.relpath(path, self.directory or "/"))
 
     def is_setting(self, path: str) -> bool:
         """Return whether a path is a hidden one of the home directory, such as ``~/.gnupg``, and not the project's."""
@@ -80,6 +88,7 @@ class Workspace:
             if not source.is_shared:
                 self._place(source, uploads)
         self.given = self.scan(())
+        self._add_stubs(command.stubs)
 
     def resume(self, command: Command, given: Stamps) -> None:
         """Take over the files of an interrupted command."""
@@ -89,6 +98,7 @@ class Workspace:
         needed = (*given, *map(self.locate, (b".", *command.roots, *command.directories)))
         directories = {str(one) for path in needed for one in (Path(path), *Path(path).parents)}.difference(given)
         same = {path for path, stamp in given.items() if stamps.get(path, ())[:3] == stamp[:3]}
+        self.stubbed = given.keys() & {self.locate(stub.path) for stub in command.stubs}
         self.given = given | {path: stamps[path] for path in stamps.keys() & (same | directories)}
 
     def scan(self, changed: Collection[str] | None) -> Stamps:
@@ -116,6 +126,18 @@ class Workspace:
         else:
             paths = (self.locate(source.path) for source in command.sources)
             self._tops = [self.directory, *(path for path in paths if not find_root(path, [self.directory]))]
+
+    def _add_stubs(self, stubs: Sequence[Stub]) -> None:
+        others = self.given
+        for stub in stubs:
+            path = self.locate(stub.path)
+            os.makedirs(os.path.dirname(path), exist_ok=True)
+            with open(path, "wb") as file:
+                file.truncate(stub.size_bytes)  # it is sparse
+            _set_stamp(path, stub.mode, stub.modified_ns)
+        if stubs:
+            self.given = self.scan(())
+        self.stubbed = self.given.keys() - others.keys() if stubs else set()
 
     def _place(self, source: Source, uploads: Sequence[Path]) -> str:
         target = self.locate(source.path)

@@ -90,7 +90,7 @@ class _Receiver:
             self.conflicts += 1
             self._journal.record_end(command, escape_line(str(exc)), b"")
         except Gaps as exc:
-            if not (may_repeat and all(gap.is_workers for gap in exc.args)):
+            if not (may_repeat and (all(gap.is_workers for gap in exc.args) or self._gets_more(command))):
                 self.gaps += 1
                 self._journal.record_end(
                     command, "its result may be wrong, so it was not saved", _join(describe_gaps(exc.args))
@@ -99,6 +99,11 @@ class _Receiver:
             self._journal.forget_submitted(command)
             if not may_repeat:
                 self._journal.record_end(command, escape_line(str(exc)), b"")
+
+    def _gets_more(self, command: Command) -> bool:
+        """Return whether an earlier job's command would now get further files, as after a new ``--read``."""
+        sources = self._plan.add_sources(command).sources if self._plan else ()
+        return bool({source.path for source in sources} - {source.path for source in command.sources})
 
     def _record_failure(self, command: Command, cause: str, failed: Outcome, gaps: list[str]) -> None:
         output = failed.output if isinstance(failed.output, bytes) else b""
@@ -291,12 +296,14 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
             journal.record_end(waiting, "the job has ended without its result", b"")
         view = client.job(job)
         remedies = ["To run those again, repeat swarm each."]
+        if receiver.gaps:
+            remedies.append("Give it those options, or --accept-gaps if the gaps cannot change the results.")
         if view.counts.get(Status.FAILED):
             remedies.append(f"If nothing needs to change, run: swarm retry {shorten_id(job)}")
-        if receiver.gaps:
-            remedies.append(_GAP_REMEDY)
         if receiver.conflicts:
-            remedies.append("swarm results takes --overwrite too, and --into can name another directory.")
+            remedies.append("--into can name another directory.")
+        if receiver.conflicts and not overwrites:
+            remedies.append("swarm results takes --overwrite too.")
         code = Printer(journal).finish(*remedies)
         total, _, failed = journal.count()
         if total > failed:
