@@ -306,7 +306,8 @@ REPEATED = {
     "sorted": ("sort -o $o/x $1; cat $o/x", "22"),
     "renamed": ("cp $1 $o/new; mv $o/new $o/x; cat $o/x", "22"),
     "cleared": ("rm -r $o; mkdir $o; cp $1 $o/x; cp $1 $o/$(cat $1)", "22"),
-    "refusing": ("set -C; cat $1 > $o/x", "22"),
+    "compressed": ("cp -n $1 $o/x; cp $1 $o/t; gzip $o/t", "1"),
+    "declined": ("[ ! -e $o/x ] && cp $1 $o/x", "1"),
     "kept": ("cp -n $1 $o/x", "1"),
     "skipped": ("[ -s $o/x ] || cp $1 $o/x", "1"),
 }
@@ -316,6 +317,7 @@ NEEDING = {
     "backed-up": ("cp -b $1 $o/x", "22"),
     "read": ("cp $1 $o/new; mv -n $o/new $o/x; cat $o/x", "1"),
     "protected": ("cp -n $1 $o/x; chmod 600 $o/x", "1"),
+    "cut": ("[ -e $o/x ] || cp $1 $o/x; [ $(cat $1) = 1 ] || truncate -s 1 $o/x", "1"),
     "moved": ("mv $o $o.old; mkdir $o; cp $1 $o/x", "22"),
 }
 
@@ -335,8 +337,12 @@ def test_a_repeated_command_finds_its_earlier_outputs(user):
 
     assert (first.returncode, second.stdout) == (0, "22\n22\n"), first.stderr + second.stderr
     assert texts == {name: text for name, (_, text) in REPEATED.items()} | dict.fromkeys(NEEDING, "1"), second.stderr
-    assert (second.stderr.count("it needs an earlier output"), second.stderr.count("; add --read")) == (5, 5)
+    assert (second.stderr.count("it needs an earlier output"), second.stderr.count("; add --read 'out/{/}/x'")) == (
+        6,
+        6,
+    )
     assert sorted(os.listdir(out / "cleared")) == ["22", "x"]
+    assert gzip.decompress((out / "compressed/t.gz").read_bytes()) == b"22\n"
     assert {name: (out / name / "x").read_text().strip() for name in cases} == {
         name: text for name, (_, text) in cases.items()
     }, remedied.stderr
@@ -346,12 +352,27 @@ def test_a_repeated_command_finds_its_earlier_outputs(user):
 @pytest.mark.sandbox
 @pytest.mark.parametrize("options", [[], ["--checkpoint"]])
 def test_gzip_replaces_its_earlier_output(caller, lab, options):
-    arguments = ["gzip -k {}", "a", "--files", ".", *options]
+    arguments = ["sh pack.sh {}", "a", "--files", "out", *options]
+    write_files(caller.directory / "project", {"pack.sh": "cp $1 out; gzip out/$1"})
 
     runs = [each(caller, *arguments, files=files) for files in ({"a": "1"}, {"a": "22"}, {})]
 
-    assert [(done.returncode, done.stderr[:9]) for done in runs] == [(0, ""), (0, ""), (0, "Unchanged")], runs
-    assert gzip.decompress((caller.directory / "project/a.gz").read_bytes()) == b"22"
+    assert [(done.returncode, "Unchanged" in done.stderr) for done in runs] == [(0, False), (0, False), (0, True)], runs
+    assert gzip.decompress((caller.directory / "project/out/a.gz").read_bytes()) == b"22"
+
+
+@pytest.mark.sandbox
+def test_the_content_of_an_earlier_output_is_never_invented(caller, lab):
+    make = ["mkdir -p out/{}; cp -p {} out/{}/x; cat out/{}/x", "a", "--files", "out"]
+    lines = ["mv out/{} $TMPDIR/d; cat $TMPDIR/d/x", "cat out/{}/x", "du out/{}/x"]
+
+    made = [each(caller, *make, files={"a": "1"}), each(caller, *make, "--force")]
+    runs = [each(caller, line, *make[1:]) for line in lines]
+
+    assert [done.stdout for done in made] == ["1", "1"], made
+    assert [(done.stdout, "\\u0000" in done.stderr, "; add --read" in done.stderr) for done in runs] == [
+        ("", False, True)
+    ] * 3
 
 
 @pytest.mark.sandbox

@@ -20,7 +20,6 @@ from swarm.system.text.shell import quote
 SHELL: Final = "bash"
 #: The ``mode`` of an output that a command has deleted.
 DELETED: Final = 0
-MAX_STUBS: Final = 2_000
 #: The cause of a failure whose error output names the program.
 MISSING_PROGRAM: Final = "a program is missing"
 

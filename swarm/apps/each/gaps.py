@@ -181,10 +181,12 @@ class Judge:
         gap = f"it lists {_show(command, directory)}, but lacks {_show(command, path)}"
         if os.path.basename(path).startswith("."):
             return gap + self._advise(command, path)
+        gap += f"; add --read {(value := _generalize(command, directory))}"
+        if value != _show(command, directory):  # the directory is this input's own
+            return gap
         is_own = directory == os.path.normpath(os.path.dirname(os.fsdecode(command.argument)))
         pattern = "{.}.*" if is_own else os.path.normpath(f"{glob.escape(directory)}/{{/.}}.*")
-        alternative = f"  or, if it needs only its own files there, use --read {quote(pattern)}"
-        return f"{gap}; add --read {_generalize(command, directory)}\n{alternative}"
+        return f"{gap}\n  or, if it needs only its own files there, use --read {quote(pattern)}"
 
     def _judge_earlier(
         self, command: Command, directory: str, checksums: Container[int], written: Container[str]
@@ -269,9 +271,9 @@ def _generalize(command: Command, path: str) -> str:
     """Return the value of ``--read`` that gives each command its own version of a path, such as ``'{.}.srt'``."""
     values = list_values(os.fsdecode(command.argument), command.number)
     path = _resolve(command, path)
-    directory, name = os.path.split(path)
+    starts = [match.start() for match in re.finditer("[^/]+", path)]
     whole = [(placeholder, "", path) for placeholder in ("{}", "{.}")]
-    named = [(placeholder, directory and f"{directory}/", name) for placeholder in ("{/}", "{/.}")]
+    named = [(placeholder, path[:start], path[start:]) for start in reversed(starts) for placeholder in ("{/}", "{/.}")]
     for placeholder, start, text in (*whole, *named):
         value = values[placeholder]
         if value and text.startswith(value) and not text.removeprefix(value)[:1].isalnum():

@@ -69,7 +69,8 @@ class Outputs:
             # The files within a directory have the same problem.
             is_minor = is_directory and (path in self._parents or not find_root(path, [self._workspace.directory]))
             if problem and not is_minor:
-                yield f"cannot {'return' if path in self._stamps else 'delete'} {quote(self._name(path))}: {problem}"
+                action = "return" if path in self._stamps else "delete"
+                yield f"cannot {action} {quote(self._workspace.name(path))}: {problem}"
 
     def encode_success(self, errors: bytes, trace: Trace, started_ns: int) -> bytes:
         entries = [self._describe(path, started_ns) for path, problem in self._problems.items() if not problem]
@@ -80,7 +81,7 @@ class Outputs:
             trace.misses.append((Miss.UNCONDITIONAL, b"its output has the absolute path of a copy of your directory"))
         return msgspec.msgpack.encode(Outcome(output, b"" if self._command.is_compared else errors, entries, trace))
 
-    def encode_failure(self, errors: bytes, trace: Trace) -> bytes:
+    def encode_failure(self, errors: bytes, trace: Trace, *, has_output: bool = True) -> bytes:
         misses = sorted(trace.misses, key=lambda miss: miss[0] is Miss.INSTALLED)
         trace = Trace(misses, dict(sorted(trace.listed.items(), key=lambda listing: len(listing[1]))))
         while len(msgspec.msgpack.encode(trace)) > _MAX_FAILED_BYTES:
@@ -88,7 +89,8 @@ class Outputs:
                 trace.listed.popitem()
             else:
                 del misses[len(misses) // 2 :]
-        return msgspec.msgpack.encode(Outcome(read_end(self._output, _MAX_FAILED_BYTES), errors, trace=trace))
+        output = read_end(self._output, _MAX_FAILED_BYTES) if has_output else b""
+        return msgspec.msgpack.encode(Outcome(output, errors, trace=trace))
 
     def read_log(self) -> bytes:
         """Return the end of the last text file that a silent command has written, as with ``> log 2>&1``."""
@@ -96,17 +98,14 @@ class Outputs:
         path = max(filter(os.path.getsize, written), key=os.path.getmtime, default=None)
         if path is None or os.path.getsize(self._output) or b"\0" in (end := read_end(path, MAX_ERROR_BYTES)):
             return b""
-        return b"%s was not saved. It ends with:\n%s" % (os.fsencode(quote(self._name(path))), end)
-
-    def _name(self, path: str) -> str:
-        return os.path.relpath(path, self._workspace.directory)
+        return b"%s was not saved. It ends with:\n%s" % (os.fsencode(quote(self._workspace.name(path))), end)
 
     def _is_discarded(self, path: str) -> bool:
-        name = self._name(path)
+        name = self._workspace.name(path)
         return name == "." or is_cache(name) or self._workspace.is_setting(path)
 
     def _check(self, path: str) -> str | None:
-        name = self._name(path)
+        name = self._workspace.name(path)
         kind = stat.S_IFMT(self._stamps.get(path, (DELETED,))[0])
         if problem := check_output(name, self._roots, self._is_new):
             return problem
@@ -119,7 +118,7 @@ class Outputs:
         return path not in self._workspace.given or path in self._workspace.stubbed
 
     def _describe(self, path: str, started_ns: int) -> Output:
-        name = os.fsencode(self._name(path))
+        name = os.fsencode(self._workspace.name(path))
         stamp = self._stamps.get(path, (DELETED,))
         mode = stat.S_IFMT(stamp[0]) | stamp[0] & 0o777
         if stat.S_ISLNK(mode):

@@ -19,7 +19,7 @@ from typing import Final
 import attrs
 import msgspec
 
-from swarm.apps.each.formats import MAX_STUBS, SHELL, Command, Source, Stub, check_hidden, compute_digest, is_within
+from swarm.apps.each.formats import SHELL, Command, Source, Stub, check_hidden, compute_digest, is_within
 from swarm.apps.each.in_place import list_settings
 from swarm.apps.each.journal import Journal
 from swarm.apps.each.selection import Selector, is_copied, is_own_file
@@ -47,6 +47,8 @@ from swarm.system.text.shell import quote
 _VARIABLE: Final = re.compile(r"\$\{?([A-Za-z_]\w*)")
 _NAME: Final = re.compile(r"[\w.+-]+")
 _PATH: Final = re.compile(r"[\w./+-]+")
+#: A detached command must fit in one block.
+_MAX_STUBS: Final = 2_000
 
 
 @attrs.frozen(kw_only=True)
@@ -149,7 +151,7 @@ class Plan:
             command,
             directories=tuple(map(os.fsencode, self._list_directories(words, paths))),
             sources=tuple(_describe_source(path, is_shared=is_shared) for path, is_shared in paths.items()),
-            stubs=tuple(itertools.islice(self._list_stubs(command, paths), MAX_STUBS)),
+            stubs=tuple(itertools.islice(self._list_stubs(command, paths), _MAX_STUBS)),
             globbed=tuple(map(os.fsencode, globbed)),
             selected=tuple(map(os.fsencode, selected)),
         )

@@ -48,8 +48,8 @@ class CommandFailed(Exception):
         return str(self.args[0])
 
 
-class _MetStub(Exception):
-    """A command has failed after finding an earlier output, which ``gzip`` and ``ffmpeg`` refuse to replace."""
+class _Obstructed(Exception):
+    """A command has failed because of stubs. Each argument is the path of one."""
 
 
 class MissingProgram(ImportError):
@@ -101,11 +101,14 @@ class _Runner:
             raise WorkerFault("its worker cannot observe commands")
 
     def run(self, command: Command, uploads: Sequence[Path]) -> tuple[bytes, list[File]]:
-        with contextlib.suppress(_MetStub):
+        try:
             return self._run_once(command, uploads)
+        except _Obstructed as exc:
+            stubs = tuple(stub for stub in command.stubs if stub.path not in exc.args)
         if self._checkpoint is not None:
             remove(f"{self._checkpoint}/state")
-        return self._run_once(msgspec.structs.replace(command, stubs=()), uploads)
+            self._workspaces.clear()
+        return self.run(msgspec.structs.replace(command, stubs=stubs), uploads)
 
     def _run_once(self, command: Command, uploads: Sequence[Path]) -> tuple[bytes, list[File]]:
         workspace = self._choose_workspace(command)
@@ -124,9 +127,10 @@ class _Runner:
             kept = None if self._checkpoint else self._temporary
             outputs = Outputs(command, workspace, stamps, record.changed or (), output=self._output, kept=kept)
             if record.has_read_stub:
-                raise CommandFailed("it needs an earlier output", outputs.encode_failure(b"", record.trace))
-            if code and record.has_met_stub:
-                raise _MetStub
+                report = outputs.encode_failure(b"", record.trace, has_output=False)
+                raise CommandFailed("it needs an earlier output", report)
+            if code and record.obstacles:
+                raise _Obstructed(*record.obstacles)
             errors = read_end(self._errors, MAX_ERROR_BYTES)
             errors += _check_success(command, code, errors, record, outputs)
             return outputs.encode_success(errors, record.trace, started_ns), outputs.files

@@ -6,7 +6,7 @@ import errno
 import filecmp
 import os
 import stat
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +14,6 @@ import msgspec
 
 from swarm.apps.each.formats import (
     DELETED,
-    MAX_STUBS,
     Command,
     Content,
     Miss,
@@ -25,7 +24,7 @@ from swarm.apps.each.formats import (
     check_output,
     is_within,
 )
-from swarm.apps.each.gaps import Judge
+from swarm.apps.each.gaps import Gap, Judge
 from swarm.apps.each.journal import Journal, Success, Writer
 from swarm.content.layout import find_root
 from swarm.content.serialization.files import File
@@ -142,6 +141,7 @@ class _Saver:
         self._overwrites: Final = overwrites
         self._roots: Final = list(map(os.fsdecode, command.roots))
         self._sources: Final = [os.fsdecode(source.path) for source in command.sources]
+        self._stubs: Final = {os.fsdecode(stub.path) for stub in command.stubs}
         self._parts: Final[dict[str, str]] = {}
         #: The files that the user has already, with the same content.
         self._identical: Final[set[str]] = set()
@@ -155,11 +155,15 @@ class _Saver:
     def prepare(self, outcome: Outcome, judge: Judge) -> dict[str, str]:
         """Write the parts, and return the paths to write, each with its part, or raise ``OutputRefused``."""
         trace = outcome.trace
-        # The judge must not take the directories that are created here for the user's.
-        gaps = judge.list_gaps(self._command, trace, {os.fsdecode(entry.path) for entry in outcome.entries})
-        tested = [(Miss.PATH, path) for path in trace.tested if self._is_users(os.fsdecode(path))]
-        guards = judge.list_gaps(self._command, Trace(tested))
+        earlier = self._journal.list_files(self._command)
+        written = {os.fsdecode(entry.path) for entry in outcome.entries}
+        tested = {path for path in map(os.fsdecode, trace.tested) if not is_within(path, self._sources)}
         amended = {os.fsdecode(path) for miss, path in trace.misses if miss is Miss.AMENDED}
+        # The judge must not take the directories that are created here for the user's.
+        gaps = judge.list_gaps(self._command, trace, written)
+        guards = self._judge_paths(judge, filter(self._is_users, tested))
+        # No version covers another line's output, on whose existence or size the result may depend.
+        gaps += self._judge_paths(judge, (tested & self._stubs) - earlier - written)
         self._stage(outcome.entries)
         regenerated = self._list_regenerated(amended)
         gaps = [gap for gap in gaps if gap.path not in regenerated]
@@ -167,14 +171,11 @@ class _Saver:
             gaps += guards
         if gaps:
             raise Gaps(*gaps)
-        return self._list_kept(trace) | self._choose_files(outcome.entries, amended)
+        kept = filter(self._is_own, earlier - written if self._stubs else ())
+        return {path: path for path in kept} | self._choose_files(outcome.entries, amended)
 
-    def _list_kept(self, trace: Trace) -> dict[str, str]:
-        """Return the command's earlier outputs that it has found as stubs, and has left, with their directories."""
-        earlier = self._journal.list_files(self._command) if self._command.stubs else set()
-        tested = set(map(os.fsdecode, trace.tested))
-        kept = (path for path in earlier if path in tested or (self._journal.directory / path).is_dir())
-        return {path: path for path in kept if self._is_own(path)}
+    def _judge_paths(self, judge: Judge, paths: Iterable[str]) -> list[Gap]:
+        return judge.list_gaps(self._command, Trace([(Miss.PATH, os.fsencode(path)) for path in sorted(paths)]))
 
     def _stage(self, entries: Sequence[Output]) -> None:
         for entry in entries:
@@ -263,13 +264,13 @@ class _Saver:
         return writer is not None and writer.is_intact and writer.argument == self._command.argument
 
     def _is_users(self, path: str) -> bool:
-        """Return whether a path exists, and is neither one of the stubs nor another output of this run."""
+        """Return whether a path exists, and is neither a stub, its input's directory, nor an output of this run."""
+        target = self._journal.directory / path
+        if path in self._stubs or self._is_saved(path) or (target.is_dir() and self._is_own(path)):
+            return False
         writer = self._journal.find_writer(path)
-        if writer is not None and writer.is_intact:
-            if writer.argument == self._command.argument:
-                return len(self._command.stubs) >= MAX_STUBS
-            return not writer.is_in_run
-        return os.path.lexists(self._journal.directory / path)
+        is_others = writer is not None and writer.is_in_run and writer.is_intact and writer.slot != self._command.slot
+        return not is_others and os.path.lexists(target)
 
     def _is_saved(self, path: str) -> bool:
         writer = self._journal.find_writer(path)

@@ -6,7 +6,6 @@ import functools
 import itertools
 import json
 import os
-import stat
 import zlib
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
@@ -27,11 +26,10 @@ from swarm.content.layout import Layout, find_root
 _MAX_STAMPS: Final = 2_000
 _OPENING: Final = frozenset({Operation.READ, Operation.RUN, Operation.MOVE})
 _AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRITE})
-_TESTING: Final = frozenset({Operation.ENTER, Operation.TEST})
+_PROBING: Final = frozenset({Operation.ENTER, Operation.TEST})
 _EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK})
 _CREATING: Final = _AMENDING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REPLACE}
-_CHECKING: Final = _TESTING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY}
-_WITHOUT_CONTENT: Final = _CHECKING | {Operation.REMOVE, Operation.REPLACE}
+_WITHOUT_CONTENT: Final = _PROBING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REMOVE, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
 _UNCONDITIONAL: Final = {
     Kind.NETWORK: "it tried to reach {}, but its worker has no network",
@@ -51,8 +49,8 @@ class _Use(NamedTuple):
     path: str
     stamp: str
     operations: list[Operation]
-    #: Those operations that have found it with that stamp.
-    on_original: set[Operation]
+    #: The first of those, which have found it with that stamp.
+    on_original: list[Operation]
 
 
 class _UsersMachine(Surroundings):
@@ -115,14 +113,12 @@ class Tracer:
             elif Operation.LIST in use.operations or not os.path.isdir(path):
                 trace.stamps[os.fsencode(path)] = use.stamp
         _add_given_names(trace, workspace)
-        read, met = _divide_stubs(uses, workspace)
-        trace.misses.extend((_find_stub_miss(uses[path]), workspace.name(path)) for path in read)
-        trace.tested.extend(map(workspace.name, met))
+        has_read_stub, obstacles = _add_stub_uses(trace, command, workspace, uses)
         if supervision.repeatable_from or len(trace.stamps) > _MAX_STAMPS:
             trace = Trace(trace.misses, trace.listed, is_volatile=True, tested=trace.tested)
         changed = {path for operation, path in call.uses.operations if operation not in READING}
         created = {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
-        return Record(trace, changed, created, has_read_stub=bool(read), has_met_stub=bool(met))
+        return Record(trace, changed, created, has_read_stub, obstacles)
 
     def _group_uses(self, stamps: Mapping[tuple[Operation, str], str], workspace: Workspace) -> dict[str, _Use]:
         """Return what has happened to each path, apart from this process's own."""
@@ -132,10 +128,10 @@ class Tracer:
             if path == f"{workspace.prefix}/swarm-command":  # the standard output of a command with a checkpoint
                 continue
             if is_copy or not find_root(path, [*self._own, self._surroundings.temporary]):
-                use = uses.setdefault(path, _Use(path, stamp, [], set()))
+                use = uses.setdefault(path, _Use(path, stamp, [], []))
+                if stamp == use.stamp and use.on_original == use.operations:  # cp -p may restore a stamp
+                    use.on_original.append(operation)
                 use.operations.append(operation)
-                if stamp == use.stamp:
-                    use.on_original.add(operation)
         return uses
 
     def _add_use(self, trace: Trace, command: Command, workspace: Workspace, use: _Use, *, is_globbed: bool) -> None:
@@ -214,30 +210,30 @@ def _stamp_use(log: Path | None, operation: Operation, path: str) -> str:
     return stamp
 
 
-def _divide_stubs(uses: Mapping[str, _Use], workspace: Workspace) -> tuple[list[str], list[str]]:
-    """Return the stubs whose content a command has needed, and those whose existence it has checked."""
-    read = []
-    met = []
-    for path in sorted(uses.keys() & workspace.stubbed):
-        use = uses[path]
-        if stat.S_ISDIR(workspace.given[path][0]):
-            is_read = Operation.MOVE in use.operations
-        else:
-            others = use.on_original - _WITHOUT_CONTENT  # sort -o opens its output, and then empties it
-            is_read = workspace.given[path][1] > 0 and others not in (set(), {Operation.WRITE, Operation.TRUNCATE})
-        if is_read:
-            read.append(path)
-        elif not _CHECKING.isdisjoint(use.on_original):
-            met.append(path)
-    return read, met
-
-
-def _find_stub_miss(use: _Use) -> Miss:
-    return Miss.AMENDED if Operation.APPEND in use.on_original else Miss.PATH
+def _add_stub_uses(
+    trace: Trace, command: Command, workspace: Workspace, uses: Mapping[str, _Use]
+) -> tuple[bool, list[bytes]]:
+    """Add what a command has done to its stubs, and return ``has_read_stub`` and ``obstacles`` of its ``Record``."""
+    moved = [path for path, use in uses.items() if Operation.MOVE in use.operations] if command.stubs else []
+    misses = []
+    obstacles = []
+    for stub in command.stubs:
+        path = workspace.locate(stub.path)
+        operations = set(uses[path].on_original if path in uses else ())
+        # sort -o opens its output, and then empties it.
+        is_read = operations - _WITHOUT_CONTENT not in (set(), {Operation.WRITE, Operation.TRUNCATE})
+        if stub.size_bytes and (is_read or find_root(os.path.dirname(path), moved)):
+            misses.append((Miss.AMENDED if Operation.APPEND in operations else Miss.PATH, stub.path))
+        elif operations & (_PROBING | _EXCLUSIVE):
+            trace.tested.append(stub.path)
+        if Operation.CREATE in operations and Operation.REPLACE not in operations:  # mv -n has both
+            obstacles.append(stub.path)
+    trace.misses.extend(misses)
+    return bool(misses), obstacles
 
 
 def _is_tested_output(use: _Use) -> bool:
-    is_tested = use.operations[0] in _TESTING or not _EXCLUSIVE.isdisjoint(use.operations)
+    is_tested = use.operations[0] in _PROBING or not _EXCLUSIVE.isdisjoint(use.operations)
     return is_tested and not use.stamp and os.path.lexists(use.path)
 
 
@@ -249,6 +245,12 @@ def _is_listed(use: _Use) -> bool:
 
 def _list_before_creation(use: _Use) -> list[Operation]:
     return list(itertools.takewhile(lambda operation: operation not in _CREATING, use.operations))
+
+
+def _is_emptied(use: _Use) -> bool:
+    """Return whether a file has been cut to no length, as by ``sort -o``. Any other cut is followed by a read."""
+    pairs = itertools.pairwise(use.operations)
+    return Operation.TRUNCATE in use.operations and (Operation.TRUNCATE, Operation.READ) not in pairs
 
 
 def _find_miss(use: _Use, *, is_compared: bool) -> Miss | None:
@@ -265,8 +267,7 @@ def _find_miss(use: _Use, *, is_compared: bool) -> Miss | None:
         return None
     if os.path.isdir(use.path):  # cp -r and mv would have put it within an existing one
         return Miss.PATH if Operation.ENTER in earlier or creation is Operation.REPLACE else None
-    is_emptied = creation is Operation.WRITE and Operation.TRUNCATE in use.operations  # as by sort -o
-    if creation in _AMENDING and not is_emptied:
+    if creation in _AMENDING and not (creation is Operation.WRITE and _is_emptied(use)):
         return Miss.AMENDED
     # As after cp -n a b; gzip b. A spot check cannot compare the random name of a temporary file.
     is_consumed = bool(earlier) and not (is_compared or os.path.lexists(use.path))

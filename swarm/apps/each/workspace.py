@@ -30,9 +30,10 @@ class Record(NamedTuple):
     trace: Trace
     changed: set[str] | None
     created: set[str]
-    #: It has needed the content of a stub, or has only found one where it wanted to create something.
+    #: It has needed the content of a stub.
     has_read_stub: bool = False
-    has_met_stub: bool = False
+    #: The stubs that have kept it from creating a file exclusively, as ``gzip`` does.
+    obstacles: Collection[bytes] = ()
 
 
 class Workspace:
@@ -62,8 +63,8 @@ class Workspace:
     def locate(self, path: bytes) -> str:
         return os.path.normpath(os.path.join(self.directory, os.fsdecode(path)))
 
-    def name(self, path: str) -> bytes:
-        return os.fsencode(os.path.relpath(path, self.directory or "/"))
+    def name(self, path: str) -> str:
+        return os.path.relpath(path, self.directory or "/")
 
     def is_setting(self, path: str) -> bool:
         """Return whether a path is a hidden one of the home directory, such as ``~/.gnupg``, and not the project's."""
@@ -128,16 +129,18 @@ class Workspace:
             self._tops = [self.directory, *(path for path in paths if not find_root(path, [self.directory]))]
 
     def _add_stubs(self, stubs: Sequence[Stub]) -> None:
-        others = self.given
+        self.stubbed = set()
+        if not stubs:
+            return
         for stub in stubs:
             path = self.locate(stub.path)
             os.makedirs(os.path.dirname(path), exist_ok=True)
             with open(path, "wb") as file:
                 file.truncate(stub.size_bytes)  # it is sparse
             _set_stamp(path, stub.mode, stub.modified_ns)
-        if stubs:
-            self.given = self.scan(())
-        self.stubbed = self.given.keys() - others.keys() if stubs else set()
+        stamps = self.scan(())
+        self.stubbed = stamps.keys() - self.given.keys()
+        self.given = stamps
 
     def _place(self, source: Source, uploads: Sequence[Path]) -> str:
         target = self.locate(source.path)

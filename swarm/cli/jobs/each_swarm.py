@@ -90,7 +90,7 @@ class _Receiver:
             self.conflicts += 1
             self._journal.record_end(command, escape_line(str(exc)), b"")
         except Gaps as exc:
-            if not (may_repeat and (all(gap.is_workers for gap in exc.args) or self._gets_more(command))):
+            if not (may_repeat and (all(gap.is_workers for gap in exc.args) or self._has_new_sources(command))):
                 self.gaps += 1
                 self._journal.record_end(
                     command, "its result may be wrong, so it was not saved", _join(describe_gaps(exc.args))
@@ -100,10 +100,11 @@ class _Receiver:
             if not may_repeat:
                 self._journal.record_end(command, escape_line(str(exc)), b"")
 
-    def _gets_more(self, command: Command) -> bool:
+    def _has_new_sources(self, command: Command) -> bool:
         """Return whether an earlier job's command would now get further files, as after a new ``--read``."""
-        sources = self._plan.add_sources(command).sources if self._plan else ()
-        return bool({source.path for source in sources} - {source.path for source in command.sources})
+        current = command if self._plan is None else self._plan.add_sources(command)
+        paths = {source.path for source in command.sources}
+        return current.selected != command.selected or not paths.issuperset(one.path for one in current.sources)
 
     def _record_failure(self, command: Command, cause: str, failed: Outcome, gaps: list[str]) -> None:
         output = failed.output if isinstance(failed.output, bytes) else b""
@@ -297,7 +298,7 @@ def save_job(client: Client, job: str, directory: Path, *, overwrites: bool) -> 
         view = client.job(job)
         remedies = ["To run those again, repeat swarm each."]
         if receiver.gaps:
-            remedies.append("Give it those options, or --accept-gaps if the gaps cannot change the results.")
+            remedies.append("The remedies are options of swarm each, which also takes --accept-gaps.")
         if view.counts.get(Status.FAILED):
             remedies.append(f"If nothing needs to change, run: swarm retry {shorten_id(job)}")
         if receiver.conflicts:

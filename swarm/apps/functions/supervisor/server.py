@@ -426,6 +426,8 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
         event = Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)
         if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv, with or without -n
             return [event, event._replace(operation=Operation.CREATE)]
+        if operand.operation is Operation.TRUNCATE and flags:  # this is the length that stays
+            return [event, event._replace(operation=Operation.READ)]
         return [event]
     return _list_open_events(stop, name, path, flags, mode, is_library=is_library)
 
