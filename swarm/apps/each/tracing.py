@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import itertools
 import json
 import os
 import zlib
@@ -12,6 +11,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarm.apps.each.formats import Command, Miss, Trace, is_cache, stamp_path
+from swarm.apps.each.uses import CREATING, Use, add_stub_uses, find_miss, is_listed, is_tested_output
 from swarm.apps.each.workspace import USES_FILE, Record, Workspace, get_directory
 from swarm.apps.functions.exceptions import WorkerFault
 from swarm.apps.functions.file_events import READING, Operation
@@ -24,12 +24,6 @@ from swarm.content.layout import Layout, find_root
 
 #: A command that has used more of the user's paths in place runs again in every run.
 _MAX_STAMPS: Final = 2_000
-_OPENING: Final = frozenset({Operation.READ, Operation.RUN, Operation.MOVE})
-_AMENDING: Final = frozenset({Operation.APPEND, Operation.CONNECT, Operation.WRITE})
-_PROBING: Final = frozenset({Operation.ENTER, Operation.TEST})
-_EXCLUSIVE: Final = frozenset({Operation.CREATE, Operation.LINK})
-_CREATING: Final = _AMENDING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REPLACE}
-_WITHOUT_CONTENT: Final = _PROBING | _EXCLUSIVE | {Operation.MAKE_DIRECTORY, Operation.REMOVE, Operation.REPLACE}
 _MISSES: Final = {Kind.PROGRAM: Miss.PROGRAM, Kind.MODULE: Miss.MODULE, Kind.VARIABLE: Miss.VARIABLE}
 _UNCONDITIONAL: Final = {
     Kind.NETWORK: "it tried to reach {}, but its worker has no network",
@@ -41,16 +35,6 @@ class _Copies(NamedTuple):
     layout: Layout
     prefix: str = ""
     is_fetching: bool = False
-
-
-class _Use(NamedTuple):
-    """A path, its stamp before its first use, and the first operation of each kind, in order."""
-
-    path: str
-    stamp: str
-    operations: list[Operation]
-    #: The first of those, which have found it with that stamp.
-    on_original: list[Operation]
 
 
 class _UsersMachine(Surroundings):
@@ -106,47 +90,53 @@ class Tracer:
         trace = Trace(list(self._list_other_misses(findings, command)), {}, {}, tested=[])
         if not call.uses.is_complete:
             trace.misses.append((Miss.UNCONDITIONAL, b"it used too many files to be observed"))
-        by_shell = _list_by_shell(call.statuses.listed, command)
-        for path, use in sorted(uses.items()):
-            if not command.scratch or find_root(path, [workspace.prefix]):
-                self._add_use(trace, command, workspace, use, is_globbed=path in by_shell)
-            elif Operation.LIST in use.operations or not os.path.isdir(path):
-                trace.stamps[os.fsencode(path)] = use.stamp
-        _add_given_names(trace, workspace)
-        has_read_stub, obstacles = _add_stub_uses(trace, command, workspace, uses)
+        self._add_uses(trace, command, workspace, uses, _list_by_shell(call.statuses.listed, command))
+        has_read_stub, obstacles = add_stub_uses(trace, command, workspace, uses)
+        if command.stubs and (not call.uses.is_complete or any(one.kind is Kind.UNOBSERVED for one in findings)):
+            has_read_stub = True  # --accept-gaps must not collect such a result
         if supervision.repeatable_from or len(trace.stamps) > _MAX_STAMPS:
             trace = Trace(trace.misses, trace.listed, is_volatile=True, tested=trace.tested)
         changed = {path for operation, path in call.uses.operations if operation not in READING}
         created = {path for path, use in uses.items() if self._is_outside_workspace(use, workspace)}
         return Record(trace, changed, created, has_read_stub, obstacles)
 
-    def _group_uses(self, stamps: Mapping[tuple[Operation, str], str], workspace: Workspace) -> dict[str, _Use]:
+    def _group_uses(self, stamps: Mapping[tuple[Operation, str], str], workspace: Workspace) -> dict[str, Use]:
         """Return what has happened to each path, apart from this process's own."""
-        uses: dict[str, _Use] = {}
+        uses: dict[str, Use] = {}
         for (operation, path), stamp in _read_log(self._log) if self._log else stamps.items():
             is_copy = workspace.prefix and path.startswith(f"{workspace.prefix}/")
             if path == f"{workspace.prefix}/swarm-command":  # the standard output of a command with a checkpoint
                 continue
             if is_copy or not find_root(path, [*self._own, self._surroundings.temporary]):
-                use = uses.setdefault(path, _Use(path, stamp, [], []))
+                use = uses.setdefault(path, Use(path, stamp, [], []))
                 if stamp == use.stamp and use.on_original == use.operations:  # cp -p may restore a stamp
                     use.on_original.append(operation)
                 use.operations.append(operation)
         return uses
 
-    def _add_use(self, trace: Trace, command: Command, workspace: Workspace, use: _Use, *, is_globbed: bool) -> None:
+    def _add_uses(
+        self, trace: Trace, command: Command, workspace: Workspace, uses: Mapping[str, Use], by_shell: set[str]
+    ) -> None:
+        for path, use in sorted(uses.items()):
+            if not command.scratch or find_root(path, [workspace.prefix]):
+                self._add_use(trace, command, workspace, use, is_globbed=path in by_shell)
+            elif Operation.LIST in use.operations or not os.path.isdir(path):
+                trace.stamps[os.fsencode(path)] = use.stamp
+        _add_given_names(trace, workspace)
+
+    def _add_use(self, trace: Trace, command: Command, workspace: Workspace, use: Use, *, is_globbed: bool) -> None:
         if use.stamp and Operation.LIST not in use.operations:  # most are of this kind
             return
         path = use.path.removeprefix(workspace.prefix)
         name = os.fsencode(os.path.relpath(path, get_directory(command)))
         if is_cache(os.fsdecode(name)) or self._is_machines_own(path, command, workspace):
             return
-        if miss := _find_miss(use, is_compared=command.is_compared):
+        if miss := find_miss(use, is_compared=command.is_compared):
             trace.misses.append((miss, os.path.dirname(name) if miss is Miss.DESTINATION else name))
-        if _is_tested_output(use):
+        if is_tested_output(use):
             trace.tested.append(name)
         is_covered = name in command.selected or (is_globbed and name in command.globbed)
-        if _is_listed(use) and not is_covered:
+        if is_listed(use) and not is_covered:
             trace.listed[name] = []
 
     def _is_machines_own(self, path: str, command: Command, workspace: Workspace) -> bool:
@@ -156,9 +146,9 @@ class Tracer:
         is_library = ".so" in Path(path).suffixes and not find_root(path, [get_directory(command)])
         return is_library and self._surroundings.is_installed(path)
 
-    def _is_outside_workspace(self, use: _Use, workspace: Workspace) -> bool:
+    def _is_outside_workspace(self, use: Use, workspace: Workspace) -> bool:
         """Return whether a command has created a path in its sandbox, but outside its workspace and any cache."""
-        if use.stamp or not self._surroundings.is_sandbox or _CREATING.isdisjoint(use.operations):
+        if use.stamp or not self._surroundings.is_sandbox or CREATING.isdisjoint(use.operations):
             return False
         return not (find_root(use.path, [workspace.prefix or workspace.directory]) or is_cache(use.path))
 
@@ -208,67 +198,3 @@ def _stamp_use(log: Path | None, operation: Operation, path: str) -> str:
         with log.open("a") as file:
             file.write(f"\n{json.dumps([operation.name, path, stamp])}")
     return stamp
-
-
-def _add_stub_uses(
-    trace: Trace, command: Command, workspace: Workspace, uses: Mapping[str, _Use]
-) -> tuple[bool, list[bytes]]:
-    """Add what a command has done to its stubs, and return ``has_read_stub`` and ``obstacles`` of its ``Record``."""
-    moved = [path for path, use in uses.items() if Operation.MOVE in use.operations] if command.stubs else []
-    misses = []
-    obstacles = []
-    for stub in command.stubs:
-        path = workspace.locate(stub.path)
-        operations = set(uses[path].on_original if path in uses else ())
-        # sort -o opens its output, and then empties it.
-        is_read = operations - _WITHOUT_CONTENT not in (set(), {Operation.WRITE, Operation.TRUNCATE})
-        if stub.size_bytes and (is_read or find_root(os.path.dirname(path), moved)):
-            misses.append((Miss.AMENDED if Operation.APPEND in operations else Miss.PATH, stub.path))
-        elif operations & (_PROBING | _EXCLUSIVE):
-            trace.tested.append(stub.path)
-        if Operation.CREATE in operations and Operation.REPLACE not in operations:  # mv -n has both
-            obstacles.append(stub.path)
-    trace.misses.extend(misses)
-    return bool(misses), obstacles
-
-
-def _is_tested_output(use: _Use) -> bool:
-    is_tested = use.operations[0] in _PROBING or not _EXCLUSIVE.isdisjoint(use.operations)
-    return is_tested and not use.stamp and os.path.lexists(use.path)
-
-
-def _is_listed(use: _Use) -> bool:
-    """Return whether a directory's members matter. After ``rm -rf out; mkdir out``, the shell has none of them."""
-    is_cleared = not use.stamp and Operation.REMOVE in _list_before_creation(use) and os.path.isdir(use.path)
-    return is_cleared or Operation.LIST in use.operations
-
-
-def _list_before_creation(use: _Use) -> list[Operation]:
-    return list(itertools.takewhile(lambda operation: operation not in _CREATING, use.operations))
-
-
-def _is_emptied(use: _Use) -> bool:
-    """Return whether a file has been cut to no length, as by ``sort -o``. Any other cut is followed by a read."""
-    pairs = itertools.pairwise(use.operations)
-    return Operation.TRUNCATE in use.operations and (Operation.TRUNCATE, Operation.READ) not in pairs
-
-
-def _find_miss(use: _Use, *, is_compared: bool) -> Miss | None:
-    """Return how a path that was missing would have mattered, unless it is only an output that has been tested."""
-    if use.stamp:
-        return None
-    earlier = _list_before_creation(use)
-    if earlier == use.operations:
-        return Miss.PATH
-    creation = use.operations[len(earlier)]
-    if not os.path.isdir(os.path.dirname(use.path)):
-        return Miss.DESTINATION
-    if Operation.REMOVE in earlier:
-        return None
-    if os.path.isdir(use.path):  # cp -r and mv would have put it within an existing one
-        return Miss.PATH if Operation.ENTER in earlier or creation is Operation.REPLACE else None
-    if creation in _AMENDING and not (creation is Operation.WRITE and _is_emptied(use)):
-        return Miss.AMENDED
-    # As after cp -n a b; gzip b. A spot check cannot compare the random name of a temporary file.
-    is_consumed = bool(earlier) and not (is_compared or os.path.lexists(use.path))
-    return Miss.PATH if is_consumed or not _OPENING.isdisjoint(earlier) else None

@@ -42,7 +42,8 @@ _RELATIVE_TO_PROCESS: Final = ("/proc/", "/dev/fd/", "/dev/std")
 _CREATING: Final = frozenset({Operation.CREATE, Operation.LINK, Operation.MAKE_DIRECTORY, Operation.REPLACE})
 #: These act on a link itself, and may change where other paths lead.
 _RELINKING: Final = frozenset({Operation.LINK, Operation.MOVE, Operation.REMOVE})
-_RENAME_NOREPLACE: Final = 1
+#: What else happens to the target with RENAME_NOREPLACE, which mv always tries first, and with RENAME_EXCHANGE.
+_RENAME_FLAGS: Final = {1: Operation.CREATE, 2: Operation.MOVE}
 _FREEING: Final = frozenset({Operation.REMOVE, Operation.REPLACE, Operation.TRUNCATE})
 _DELETED: Final = " (deleted)"
 _SIGNAL_INTERVAL_S: Final = 0.2
@@ -424,8 +425,8 @@ def _list_events(stop: Stop, name: str, operand: Operand, path: str, *, is_libra
     if operand.operation is not None:
         is_private = operand.operation is Operation.MAKE_DIRECTORY and not flags & 0o077  # this is its mode
         event = Event(operand.operation, path, operand.operation in _CREATING, is_private, is_library)
-        if name == "renameat2" and event.creates and flags & _RENAME_NOREPLACE:  # as by mv, with or without -n
-            return [event, event._replace(operation=Operation.CREATE)]
+        if name == "renameat2" and event.creates and flags in _RENAME_FLAGS:
+            return [event, event._replace(operation=_RENAME_FLAGS[flags])]
         if operand.operation is Operation.TRUNCATE and flags:  # this is the length that stays
             return [event, event._replace(operation=Operation.READ)]
         return [event]
