@@ -130,20 +130,6 @@ class LiveWorkers:
             if now - at <= LIVE_S and not facts.is_off_duty and check_requirements(requirements, facts) is None:
                 yield ref, facts
 
-    def any_eligible(
-        self, requirements: Requirements, *, exclude: Iterable[WorkerRef], now: float, host: str | None = None
-    ) -> bool:
-        """Return True if a live worker outside ``exclude`` meets the requirements and accepts ``host`` (or all)."""
-        excluded = set(exclude)
-        return any(
-            ref not in excluded
-            and now - at <= LIVE_S
-            and not facts.is_off_duty
-            and check_requirements(requirements, facts) is None
-            and not (requirements.has_urls and declines(facts, host))
-            for ref, (facts, at) in self._list_interchangeable()
-        )
-
     def _list_interchangeable(
         self, among: Iterable[WorkerRef] | None = None
     ) -> Iterator[tuple[WorkerRef, tuple[WorkerFacts, float]]]:

@@ -19,18 +19,17 @@ import orjson
 from msgspec.structs import replace
 
 from rendezvous.ledger.db.writer import Sql
-from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow
 from rendezvous.ledger.policy.blame import MAX_ENTRIES, Case, JobEvidence, Layout, SiteEvidence, compute_quarantine_s
 from rendezvous.ledger.policy.quarantine import start_quarantine
 from rendezvous.ledger.policy.retry import MAX_HANDOVERS, PASSED_OVER_S
 from rendezvous.ledger.state.audit_log import log_action
-from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import HAS_NO_PAGE, release_task, restore_rank
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from rendezvous.ledger.tasks.quarantine import POLICY
 from rendezvous.ledger.tasks.replay import replay_task
 from swarm.content.manifest import Look, is_look_key
@@ -527,16 +526,11 @@ def _sample_available(tx: Transaction, row: TaskRow, worker: int) -> set[int]:
     """
     tried = {opinion.worker for opinion in row.failures()}
     barred = (row.requirements.passed_over - tried) | row.requirements.declined_by | {worker}
-    excluded = tx.rule_cache.list_excluded(row.requirements) | tx.rule_cache.list_barred_from(row.host_name)
-    excluded |= {tx.worker_by_number(number).ref for number in barred}
-
-    def iter_available() -> Iterator[WorkerRef]:
-        for ref, facts in tx.fleet.iter_eligible(row.requirements, now=tx.now):
-            if ref not in excluded and not facts.is_stalled and not declines(facts, row.host_name):
-                yield ref
-
     size = LARGE_SWARM + len(tried | row.requirements.passed_over)
-    return {other.n for other in tx.workers([*islice(iter_available(), size)])}
+    return {
+        other.n
+        for other in tx.workers([*islice(iter_other_workers(tx, row.requirements, row.host, tried=barred), size)])
+    }
 
 
 def _quarantine(tx: Transaction, case: Case, row: TaskRow) -> str | None:

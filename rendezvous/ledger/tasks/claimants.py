@@ -18,18 +18,18 @@ from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.rows import decode_requirements, encode_requirements
 from rendezvous.ledger.policy.claim_limits import check_calls, is_host_full
 from rendezvous.ledger.policy.egress import check_egress
-from rendezvous.ledger.policy.eligibility import Candidate, Requirements, WorkerFacts, decide
+from rendezvous.ledger.policy.eligibility import Candidate, Requirements, decide
 from rendezvous.ledger.policy.privacy import PUBLIC_STORE_HOLD
 from rendezvous.ledger.policy.quarantine import check_record
 from rendezvous.ledger.policy.rate_limit import Bucket
 from rendezvous.ledger.policy.resources import Usage
 from rendezvous.ledger.state.hosts import HostState
-from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.rules import RECORD, budget_of
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.suspension import check_suspension
 from rendezvous.ledger.tasks.disputes import check_spot_check_rules
 from rendezvous.ledger.tasks.faults import check_faults, has_better_worker, is_suspected
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.slow_hosts import other_work
 from rendezvous.ledger.tasks.worker_shares import WorkerShares, is_divided
@@ -239,7 +239,7 @@ class Claimants:
     ) -> Refusal | None:
         """Return the reason why a worker may not have a task with these requirements, or None if it may."""
         name = None if host is None else host.host
-        if refusal := self._check_conduct(poll, requirements, name):
+        if refusal := self._check_conduct(poll, requirements, host.n if host else None):
             return refusal
         tx, claimant, facts = self._tx, self.by_worker[poll.worker.n], poll.op.facts
         if requirements.requires.trusted:  # the API server's copy may be out of date
@@ -281,7 +281,7 @@ class Claimants:
             now=tx.now,
         )
 
-    def _check_conduct(self, poll: PollState, requirements: Requirements, host: str | None) -> Refusal | None:
+    def _check_conduct(self, poll: PollState, requirements: Requirements, host: int | None) -> Refusal | None:
         """Reject a worker because of its earlier results or failures, or because it may have been revoked."""
         worker = poll.worker
         if refusal := check_suspension(self._tx, requirements, worker.n):
@@ -301,13 +301,9 @@ class Claimants:
         tx = self._tx
         if requirements.fault_scope is not None:
             return has_better_worker(tx, poll.worker.n, requirements)
-        tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
-        excluded = tried | tx.rule_cache.list_excluded(requirements)
-        if host is not None:
-            excluded |= tx.rule_cache.list_barred_from(host.host)
-        elif requirements.has_urls and tx.counter(RECORD):
+        if host is None and requirements.has_urls and tx.counter(RECORD):
             return False  # the others may be quarantined on some hosts, so each host is checked separately
-        return tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host.host if host else None)
+        return any(iter_other_workers(tx, requirements, host.n if host else None, tried=requirements.passed_over))
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: HostState) -> bool:
         """Return whether another live worker with a clean record could run the tasks, if a rule depends on that."""
@@ -316,8 +312,7 @@ class Claimants:
         tx, key = self._tx, (encode_requirements(requirements), host.n)
         clean = self._clean_workers.get(key)
         if clean is None:
-            live = tx.fleet.iter_eligible(requirements, now=tx.now)
-            capable = tx.workers([ref for ref, facts in live if self._may_visit(facts, host)])
+            capable = tx.workers([*iter_other_workers(tx, requirements, host.n, tried=())])
             clean = {
                 worker.n
                 for worker in capable
@@ -325,11 +320,6 @@ class Claimants:
             }
             self._clean_workers[key] = clean
         return len(clean) > (poll.worker.n in clean)
-
-    def _may_visit(self, facts: WorkerFacts, host: HostState) -> bool:
-        """Return whether a worker accepts a host, and its network is not excluded from that host."""
-        flag = self._tx.rule_cache.flags(facts.prefix).get(host.n)
-        return not (declines(facts, host.host) or check_egress(flag, host.host, facts.prefix, now=self._tx.now))
 
     def _has_other_work(self, poll: PollState) -> bool:
         """Return whether work for a host that is not slow is available to this worker now or soon."""

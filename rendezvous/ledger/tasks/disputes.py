@@ -8,11 +8,12 @@ from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.quarantine import check_record
 from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from swarm.model import Refusal, RefusalCode
 
 
 def check_spot_check_rules(
-    tx: Transaction, requirements: Requirements, worker: WorkerRow, *, host: str | None
+    tx: Transaction, requirements: Requirements, worker: WorkerRow, *, host: int | None
 ) -> Refusal | None:
     """Reject a worker that is quarantined from the task's function, or that should not settle its dispute."""
     if worker.ref in tx.rule_cache.list_quarantined_from_function(requirements):
@@ -22,16 +23,14 @@ def check_spot_check_rules(
 
 
 def check_dispute(
-    tx: Transaction, requirements: Requirements, worker: WorkerRef, *, host: str | None = None
+    tx: Transaction, requirements: Requirements, worker: WorkerRef, *, host: int | None
 ) -> Refusal | None:
     """Reject an untrusted worker for a disputed task, if a live trusted worker could run it instead."""
     trusted = tx.rule_cache.trusted
     if worker.address in trusted:
         return None
-    excluded = {ref for ref in tx.fleet.eligible(requirements, now=tx.now) if ref.address not in trusted}
-    excluded |= {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
-    excluded |= tx.rule_cache.list_excluded(requirements)
-    if not tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=host):
+    others = iter_other_workers(tx, requirements, host, tried=requirements.passed_over)
+    if not any(ref.address in trusted for ref in others):
         return None
     return Refusal(
         RefusalCode.PASSED_OVER,

@@ -21,6 +21,7 @@ from rendezvous.ledger.policy.retry import (
     is_suspect,
 )
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
@@ -125,11 +126,10 @@ def hand_over(tx: Transaction, row: TaskRow, worker: int, *, detail: str, is_dec
     tried = passed_over | requirements.declined_by | {worker}
     if requirements.has_context or len(tried) > MAX_HANDOVERS:  # a profile or session is bound to its worker
         return False
-    excluded = {tx.worker_by_number(number).ref for number in tried} | tx.rule_cache.list_excluded(requirements)
     if is_declined:
         row.reason, row.detail = None, detail  # shown by ``swarm why``
         tx.hosts.place(row, declined_by=requirements.declined_by | {worker})
-    elif tx.fleet.any_eligible(requirements, exclude=excluded, now=tx.now, host=row.host_name):
+    elif any(iter_other_workers(tx, requirements, row.host, tried=tried)):
         tx.hosts.place(row, passed_over=passed_over | {worker})
     else:
         return False

@@ -11,14 +11,13 @@ from rendezvous.ledger.models.ops import FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow, WorkerRow, decode_requirements, task_body
 from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.faults import MAX_PROBE_INTERVAL_S, MAX_UNPROVEN_WAIT_S, Event, FaultRecord
-from rendezvous.ledger.policy.hours import check_hours
 from rendezvous.ledger.policy.quarantine import QUARANTINE_S, WINDOW_S
 from rendezvous.ledger.policy.retry import MAX_HANDOVERS
-from rendezvous.ledger.policy.versions import check_approved
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.failures import release_task
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from rendezvous.ledger.tasks.quarantine import POLICY
 from swarm.content.call_reports import INPUT_TOO_LARGE, WORKER_FAULT
 from swarm.model import Actor, Reason, Refusal, RefusalCode
@@ -47,19 +46,9 @@ def has_other_worker(tx: Transaction, requirements: Requirements) -> bool:
 def _iter_other_workers(
     tx: Transaction, requirements: Requirements, *, only_healthy: bool = False
 ) -> Iterator[WorkerRef]:
-    rules = tx.rule_cache.rules
-    tried = {tx.worker_by_number(number).ref for number in requirements.passed_over | requirements.declined_by}
-    excluded = {*tried, *tx.rule_cache.list_excluded(requirements)}
-    if only_healthy:
-        excluded.update(tx.rule_cache.list_suspected(requirements))
-    return (
-        ref
-        for ref, facts in tx.fleet.iter_eligible(requirements, now=tx.now)
-        if ref not in excluded
-        and not facts.is_stalled
-        and check_approved(requirements.kind, facts.versions, rules.approved) is None
-        and check_hours(facts.region, rules.hours, now=tx.now) is None
-    )
+    suspected = tx.rule_cache.list_suspected(requirements) if only_healthy else {}
+    others = iter_other_workers(tx, requirements, None, tried=requirements.passed_over)
+    return (ref for ref in others if ref not in suspected)
 
 
 def has_better_worker(tx: Transaction, worker: int, requirements: Requirements) -> bool:

@@ -29,6 +29,7 @@ from rendezvous.ledger.policy.rate_limit import slow_down
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from swarm.model import Actor, Status, TaskId, Transition
 
 #: The actor name for automatic actions in the audit log.
@@ -133,7 +134,7 @@ def _is_credible(tx: Transaction, report: Report) -> bool:
     if any(address != worker.ref.address and are_different_networks(net, worker.prefix) for _, address, net in held):
         return True
     refused = {worker.n} | {number for number, _, _ in held}
-    return all(other.n in refused for other in tx.workers(tx.fleet.eligible(report.row.requirements, now=tx.now)))
+    return not any(iter_other_workers(tx, report.row.requirements, report.row.host, tried=refused))
 
 
 def _obey_rate_limit(tx: Transaction, report: Report, *, wait_s: float) -> None:
