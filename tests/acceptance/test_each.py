@@ -100,7 +100,7 @@ def test_a_repeated_run_has_only_what_has_failed_or_changed(user):
     second = each(user, *arguments)
 
     assert first.returncode == 4
-    assert "failed: in/b: exit code 3\n  bad\n" in first.stderr
+    assert "failed: in/b: exit code 3\n  \n  bad\n" in first.stderr
     assert second.returncode == 0, second.stderr
     assert (len(first.stdout.split()), len(second.stdout.split())) == (3, 4)
     assert set(first.stdout.split()) & set(second.stdout.split()) == {first.stdout.split()[0]}

@@ -83,7 +83,7 @@ class Printer:
         if ended.failure != MISSING_PROGRAM:
             _print_error(f"failed: {quote(os.fsdecode(ended.argument))[:_MAX_SHOWN_CHARS]}: {ended.failure}")
             for line in self._read_errors(ended):
-                for part in line.splitlines():  # a progress bar ends its lines with carriage returns
+                for part in line.splitlines() or [line]:  # a progress bar ends its lines with carriage returns
                     _print_error(f"  {escape_line(part.expandtabs())}")
         elif (errors := "\n".join(self._read_errors(ended))) not in self._missing:
             self._missing.add(errors)
