@@ -280,13 +280,14 @@ DEPENDENTS = {
     "c": "mkdir $TMPDIR/c; cp -r $TMPDIR/c out/c",
     "d": "rm -rf out/d; mkdir out/d",
     "e": "cp -n $0 out/; gzip out/e",
+    "f": "mkdir out/f && echo new > out/f/r; :",
 }
 
 
 @in_either_place
 def test_a_path_that_a_command_would_have_used_is_a_gap_although_it_creates_it(user):
     project = user.directory / "project"
-    write_files(project, DEPENDENTS | {f"out/{name}/r": "mine" for name in "abcd"} | {"out/e": "mine"})
+    write_files(project, DEPENDENTS | {f"out/{name}/r": "mine" for name in "abcdf"} | {"out/e": "mine"})
     before = read_files(project)
     arguments = ["bash {}", *DEPENDENTS, "--files", "out", "--overwrite"]
 
@@ -296,7 +297,8 @@ def test_a_path_that_a_command_would_have_used_is_a_gap_although_it_creates_it(u
 
     assert (refused.stderr.count("; add --read 'out/{/}'"), kept) == (len(DEPENDENTS), before), refused.stderr
     names = sorted(str(path.relative_to(project / "out")) for path in project.glob("out/**/*"))
-    assert names == ["a", "a/r", "b", "b/b.new", "b/r", "c", "c/c", "c/r", "d", "e.gz"], remedied.stderr
+    assert names == ["a", "a/r", "b", "b/b.new", "b/r", "c", "c/c", "c/r", "d", "e.gz", "f", "f/r"], remedied.stderr
+    assert (project / "out/f/r").read_text() == "mine"
     assert gzip.decompress((project / "out/e.gz").read_bytes()) == b"mine"
 
 

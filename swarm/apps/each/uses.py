@@ -53,7 +53,8 @@ def add_stub_uses(
 
 
 def is_tested_output(use: Use) -> bool:
-    is_tested = use.operations[0] in _PROBING or not _EXCLUSIVE.isdisjoint(use.operations)
+    """Return whether a command would have learnt that a path exists, as ``mkdir out/a && ...`` does."""
+    is_tested = use.operations[0] in {*_PROBING, Operation.MAKE_DIRECTORY} or not _EXCLUSIVE.isdisjoint(use.operations)
     return is_tested and not use.stamp and os.path.lexists(use.path)
 
 
