@@ -12,7 +12,7 @@ from swarm.model import TaskId
 from swarm.wire import Announcement
 from swarm.worker.leasing.claims import ClaimPlanner
 from swarm.worker.leasing.demand import Demand
-from swarm.worker.leasing.lease_table import LeaseTable
+from swarm.worker.leasing.lease_table import LeaseTable, Stage
 from swarm.worker.leasing.offers import OfferQueue, spread_share
 from swarm.worker.leasing.sequence import PollSequence
 from swarm.worker.leasing.throttle import Throttle
@@ -59,8 +59,8 @@ class PollTimer:
 
     def wake_up(self, tasks: Sequence[TaskId] = (), now: float = 0.0) -> None:
         """Poll soon for any work, or for ``tasks`` unless they are granted in the meantime."""
-        if tasks:
-            held = self._leases.list_tasks()
+        if tasks:  # the notice for a reported task that is ready again can overtake the response to its report
+            held = {lease.task for lease in self._leases if lease.stage is not Stage.REPORTING}
             self._offers.add([task for task in tasks if task not in held], now)
             return
         self._polls.is_wanted = True

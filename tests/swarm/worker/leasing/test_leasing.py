@@ -242,6 +242,16 @@ def test_wake_up_for_held_task_is_ignored(alice: Harness) -> None:
     assert alice.is_idle()
 
 
+def test_wake_up_that_overtakes_the_response_to_its_tasks_report_is_kept(alice: Harness) -> None:
+    alice.start_tasks(1)
+    alice.machine.report(failed(1), alice.now)
+    request = alice.next_poll()
+    alice.machine.timer.wake_up([task_id(1)], alice.now)
+    alice.respond(request, outcomes=(Outcome(task=task_id(1), fence=1, status="pending"),))
+
+    assert alice.next_poll().offers == (task_id(1),)
+
+
 def test_wake_up_during_poll_triggers_another_poll(alice: Harness) -> None:
     request = alice.next_poll()
     alice.machine.timer.wake_up()
