@@ -126,7 +126,8 @@ TRANSITIONS: Final[Mapping[Transition, TransitionRule]] = {
     Transition.RENEW: _rule({_A, _P}, {_A}, {Actor.ASSIGNEE}),
     # A funded task that was cancelled can still be completed until its lease would have expired.
     Transition.COMPLETE: _rule({_A, _X}, {_C}, {Actor.ASSIGNEE}),
-    Transition.RELEASE: _rule({_A}, {_P}, {Actor.ASSIGNEE, Actor.LEDGER, Actor.OPERATOR}),
+    # A page waits while it is compared with other workers' pages.
+    Transition.RELEASE: _rule({_A}, {_P, _W}, {Actor.ASSIGNEE, Actor.LEDGER, Actor.OPERATOR}),
     Transition.EXPIRE_LEASE: _rule({_A}, {_P, _F}, {Actor.LEDGER}),
     Transition.QUARANTINE: _rule({_A}, {_P}, {Actor.LEDGER, Actor.OPERATOR}),
     Transition.RETRY: _rule({_A}, {_W}, {Actor.ASSIGNEE}),

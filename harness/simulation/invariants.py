@@ -61,6 +61,10 @@ class RateLimitModel:
         self.tokens -= 1
         return f"{task} was granted with {self.tokens + 1:.3f} tokens left" if self.tokens < -ROUNDING else None
 
+    def return_token(self) -> None:
+        """Record that a grant has led to no request."""
+        self.tokens = min(self.burst, self.tokens + 1)
+
     def _refill(self, at: float) -> None:
         if at > self.at:
             self.tokens = min(self.burst, self.tokens + (at - self.at) * self.rate_per_s)

@@ -379,6 +379,8 @@ class Worker:
         cached = self.cached_results.pop(grant.task.id, None)
         if cached is not None and self.state.leases.stored(grant.fence):
             self.counts["cached results used"] += 1
+            if grant.host is not None:
+                self.checker.rate_limits[grant.host.name].return_token()
             self._later(UPLOAD_S, lambda: self._report(msgspec.structs.replace(cached, fence=grant.fence)))
             return
         self._queue.append(grant)

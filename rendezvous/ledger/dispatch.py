@@ -23,7 +23,7 @@ from rendezvous.ledger import (
     trust,
 )
 from rendezvous.ledger.cluster.timekeeper import ReadConfirmedTime, confirmed_time
-from rendezvous.ledger.hooks import Handler, Handlers, LedgerHooks, one_by_one
+from rendezvous.ledger.hooks import Handler, Handlers, Judges, LedgerHooks, one_by_one
 from rendezvous.ledger.jobs import deletion, deliveries, inputs, open_jobs, schedules
 from rendezvous.ledger.models import admin_ops, ops
 from rendezvous.ledger.models.ops import Op
@@ -166,7 +166,7 @@ def _build_late_handlers(hooks: Sequence[LedgerHooks]) -> Handlers:
         new_start.ConfirmNewStart: one_by_one(new_start.confirm_new_start),
         suspension.ConfirmAccess: one_by_one(suspension.confirm_access),
         recovery.AdvanceRecovery: one_by_one(recovery.advance),
-        ops.ProcessPoll: partial(_process_polls, hooks=hooks),
+        ops.ProcessPoll: partial(_process_polls, hooks=hooks, judges=Judges(hooks)),
         ops.Assign: one_by_one(partial(assign, hooks=hooks)),
         ChooseOffers: one_by_one(choose_offers),
         ops.ArchiveTasks: one_by_one(archive.archive_tasks),
@@ -176,9 +176,9 @@ def _build_late_handlers(hooks: Sequence[LedgerHooks]) -> Handlers:
 
 
 def _process_polls(
-    tx: Transaction, requests: Sequence[ops.ProcessPoll], hooks: Sequence[LedgerHooks]
+    tx: Transaction, requests: Sequence[ops.ProcessPoll], hooks: Sequence[LedgerHooks], judges: Judges
 ) -> list[ops.PollResult]:
-    polls = process_reports(tx, requests)
+    polls = process_reports(tx, requests, judges)
     tx.write()
     grant(tx, recovery.apply_grace_period(tx, polls))
     tx.write()

@@ -1,8 +1,8 @@
 """The interface through which an application takes part in the ledger's transactions.
 
 Hooks that take ``tx`` run on the writer's thread, and what they write commits with the operation that caused it. A
-transaction may be rolled back and repeated, so a hook must change nothing except through ``tx``. The other hooks
-may run on any thread.
+transaction may be rolled back and repeated, so a hook must change nothing except through ``tx``, or in a way that
+is safe to repeat. The other hooks may run on any thread.
 
 The tables belong to the ledger, which migrates, backs up, exports and deletes their rows.
 """
@@ -14,13 +14,15 @@ from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Writer
-from rendezvous.ledger.models.ops import Follow
+from rendezvous.ledger.models.ops import DoneItem, FailedItem, Follow
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.policy.families import FamilyRules
 from rendezvous.ledger.state.transaction import Transaction
-from swarm.model import JobId, TaskId
+from swarm.model import JobId, Refusal, Status, TaskId
 from swarm.wire import CrawlView, TaskBody
 
 if TYPE_CHECKING:
+    from rendezvous.ledger.tasks.report import PollState
     from rendezvous.ledger.transfer.format import BulkRow
 
 _Page = TypeVar("_Page")
@@ -46,6 +48,32 @@ class LinkFollower(Protocol[_Page]):
         """Queue the prepared links before any operation of the group runs, and return the result of each ``Follow``."""
 
 
+class Judge:
+    """The decisions on the reports of one family of tasks, after the assignee check. By default, each report stands."""
+
+    def review_result(
+        self, tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem
+    ) -> DoneItem | Status | Refusal:
+        """Return the result that completes the task. Otherwise, end the grant and return the response to the worker."""
+        return item
+
+    def review_failure(self, tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
+        """Return True after ending the grant, if the failure should not count as an attempt."""
+        return False
+
+
+class Judges(dict[FamilyRules, Judge]):
+    """The judge of each family, which is loaded on first use."""
+
+    def __init__(self, hooks: Sequence[LedgerHooks]) -> None:
+        self._hooks = hooks
+
+    def __missing__(self, family: FamilyRules) -> Judge:
+        loaded = (application.load_judge(family) for application in self._hooks)
+        judge = self[family] = next(filter(None, loaded), Judge())
+        return judge
+
+
 class LedgerHooks:
     """An application's part of the ledger. Every method does nothing by default.
 
@@ -61,6 +89,10 @@ class LedgerHooks:
         The ledger calls this when it meets an unknown operation, so slow imports belong here.
         """
         return {}
+
+    def load_judge(self, family: FamilyRules) -> Judge | None:
+        """Return the judge of a family of tasks, if it is this application's."""
+        return None
 
     def prefetch_grants(self, tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> None:
         """Read what ``extend_grant`` needs for these tasks and their stored bodies, in few queries."""

@@ -29,8 +29,7 @@ from swarm.wire import MAX_MANIFEST_BYTES, Completion
 MAX_LISTED_BLOCKS = 10
 
 #: A worker with a wrong resolver would otherwise remove the pages of an incremental crawl.
-_GONE = Look("gone", "gone")
-_UNCHANGED = Look("unchanged")
+_GONE = Look(words=(1,), result=(1,), size=1, words_digest=2, excerpt="Not found")
 
 #: A manifest and its encoded size in bytes.
 _ParsedManifest = tuple[Manifest, int]
@@ -287,10 +286,8 @@ def _is_extracted(manifest: Manifest) -> bool:
 def _read_look(manifest: Manifest) -> Look | None:
     """Return the look of a result's first page. An unchanged page was judged by the crawl that fetched it."""
     page = next((outcome for outcome in manifest.outcomes if outcome.reason is None), None)
-    if page is None:
+    if page is None or page.change == "unchanged":
         return None
-    if page.change == "unchanged":
-        return _UNCHANGED
     return _GONE if page.change == "gone" and page.body is None else page.look
 
 

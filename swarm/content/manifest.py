@@ -105,30 +105,30 @@ class Rendering(Response, frozen=True):
     is_limited: bool = False
 
 
+#: A look has the lowest hashes of this many words.
+SAMPLE_WORDS: Final = 24
+MAX_EXCERPT_CHARS: Final = 40
+_Sample = Annotated[tuple[Count, ...], Meta(max_length=SAMPLE_WORDS)]
+
+
 class Look(Response, frozen=True):
-    """The digests by which the root tells a site's pages from those that a worker's network puts in their place."""
+    """A summary of a page, by which the root compares workers. Its words exclude numbers, IDs and URLs."""
 
-    #: Shared by pages that begin with the same tags, or that redirect to the same other site.
-    layout: Annotated[str, Meta(max_length=16)]
-    #: Shared by the copies of a notice. Empty if no notice could pass for the page, such as an image.
-    content: Annotated[str, Meta(max_length=16)] = ""
-    is_redirect: bool = False
-    lacks_fields: bool = False
+    #: Samples of the visible words, and of what the requester gets: the rows, or else the links or the page.
+    words: _Sample = ()
+    result: _Sample = ()
+    #: The numbers of distinct words, and of fields with a value.
+    size: Count = 0
+    fields: Count = 0
+    #: Digests of the words, and of the text with its numbers.
+    words_digest: Count = 0
+    text_digest: Count = 0
+    #: The other site that the URL redirects to.
+    redirect: Annotated[str, Meta(max_length=300)] = ""
     has_links: bool = False
-
-    @property
-    def outcome(self) -> str:
-        """The layout, in a form that no failure reason has."""
-        return f"{self.layout}/"
-
-    @property
-    def key(self) -> str:
-        """Both digests."""
-        return f"{self.layout}/{self.content}"
-
-
-def is_look_key(outcome: str) -> bool:
-    return "/" in outcome
+    #: No notice could pass for the page, because it leads to a next page, detail pages or files.
+    is_certain: bool = False
+    excerpt: Annotated[str, Meta(max_length=MAX_EXCERPT_CHARS)] = ""
 
 
 class UrlOutcome(Response, frozen=True):
@@ -185,7 +185,7 @@ class UrlOutcome(Response, frozen=True):
     relayed: RelayedOutput | None = None
     #: Whether an HTML document has its ``</html>``. None for any other response, and in results stored before 0.7.0.
     has_closing_tag: bool | None = None
-    #: None for a file, a sitemap or a request other than GET, and in results stored before 0.8.0.
+    #: None for a file, a sitemap or a request other than GET, and in a swarm with one worker.
     look: Look | None = None
 
     def content_refs(self) -> tuple[ContentRef, ...]:

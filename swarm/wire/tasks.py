@@ -237,6 +237,8 @@ class TaskBody(Response, frozen=True):
     is_private: bool = False
     #: The task has been retried after it had failed, or was imported from another root.
     is_replayed: bool = False
+    #: The root may compare the page with other workers' pages, so the result needs a ``Look``.
+    is_compared: bool = False
 
     @property
     def url(self) -> str:

@@ -1,4 +1,4 @@
-"""One of three workers is behind a filter or is broken, and the job still has every row."""
+"""Some workers are behind a filter or are broken, and the job still has every row."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from harness.scene import Root, Scene, Worker, until
 from harness.services.hardhat import Hardhat
 from harness.services.kubo import running_kubo
 from harness.sites import ReceivedRequest, Site, open_site, redirect, reply
+from tests.seeds import list_combinations
 
 PAGES = 45
 HTML = {"Content-Type": "text/html"}
@@ -215,10 +216,7 @@ def test_crawl_does_not_end_on_a_start_page_that_one_worker_has_seen(scene: Scen
 
     assert crawl(shop, notice)[0] == ["Jug", "Shop"]
     assert crawl(shop, f"{notice}<a href=/terms>Terms</a>")[0] == ["Jug", "Shop"]
-    assert crawl({"/": "<title>Shop</title>"}, notice) == (["Shop"], 3)
-    assert crawl({"/": "<title>Shop</title>"}) == (["Shop"], 2)
-    assert crawl(shop) == (["Jug", "Shop"], 1)
-    assert root.api.count_credit() == 8
+    assert crawl({"/": "<title>Shop</title>"}) == (["Shop"], 3)  # every worker confirms a short page
 
 
 def start_swarm(scene: Scene, *, rate: int = 20) -> Root:
@@ -282,3 +280,120 @@ def test_post_that_has_reached_the_site_is_not_sent_again(scene: Scene) -> None:
 
     assert sorted(path for path in site.paths if path in paths) == sorted(paths), job.tail()
     assert "409" in job.log.read_text()
+
+
+def serve_by_contact(scene: Scene, serve: Callable[[str, int], bytes | None]) -> Site:
+    """Serve the shop. ``serve`` may replace a product, given the visitor's name and the product's number."""
+
+    def respond(request: ReceivedRequest) -> bytes:
+        if request.target == "/":
+            return reply_html("".join(f'<a href="/p/{number}">Jug</a>' for number in range(PAGES)))
+        number = int(request.target.removeprefix("/p/"))
+        contact = request.headers.get("from") or request.headers["user-agent"]
+        name = next(name for name in NAMES if f"{name}@" in contact)
+        return serve(name, number) or reply_product(number)
+
+    return scene.closing.enter_context(open_site(dict.fromkeys(["/", *(f"/p/{n}" for n in range(PAGES))], respond)))
+
+
+def reply_html(body: str) -> bytes:
+    return reply(f"<html><body>{body}</body></html>".encode(), 200, HTML)
+
+
+def reply_product(number: int, before: str = "") -> bytes:
+    return reply_html(f'{before}<h1>Jug {number}</h1><b class="price">{number}.50</b>')
+
+
+def start_named(scene: Scene, root: Root, names: Sequence[str], *last_options: str) -> list[Worker]:
+    workers = [
+        scene.worker(root, *OPTIONS, "--name", name, "--contact", f"{name}@example.org", *options, name=name)
+        for name, options in zip(names, [*[()] * (len(names) - 1), last_options], strict=True)
+    ]
+    wait_for_polls(root)
+    return workers
+
+
+NAMES = ["alice", "bob", "carol"]
+NOTICES: dict[str, Callable[[int], bytes | None]] = {
+    "reference": lambda _: reply_html(f"<h1>Access denied (ref {next(INCIDENTS)})</h1>"),
+    "category": lambda _: reply_html(f"<h1>Blocked: category {secrets.choice(['games', 'news', 'shops'])}</h1>"),
+    "every fourth": lambda number: None if number % 4 else reply_html("<h1>Access denied</h1>"),
+    "fixed": lambda _: reply_html("<h1>Access denied</h1>"),
+    "410": lambda _: reply(b"Gone", 410),
+}
+BANNERS = {
+    "alice": "<nav><ul><li>Free delivery this week</li></ul></nav>",
+    "bob": "<dialog><form><p>We use cookies to improve our services. You can reject them.</p></form></dialog>",
+    "carol": "<table><tr><td>Diese Seite verwendet Cookies und andere Dienste</td></tr></table>",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("workers", "command", "notice"), list_combinations([3, 2], ["submit", "crawl"], list(NOTICES))
+)
+def test_one_healthy_worker_is_enough(scene: Scene, workers: int, command: str, notice: str) -> None:
+    root = scene.root(*OPTIONS, "--host-rate", "20")
+    start_named(scene, root, NAMES[:workers])
+    site = serve_by_contact(scene, lambda name, number: None if name == "alice" else NOTICES[notice](number))
+
+    scrape(scene, root, site, command)
+
+
+@pytest.mark.exhaustive
+@pytest.mark.parametrize("fault", ["regional site", "small limit", "low bandwidth"])
+def test_one_of_two_workers_costs_no_row(scene: Scene, fault: str) -> None:
+    root = scene.root(*OPTIONS, "--host-rate", "8")
+    options = {"small limit": ("--max-body", "50kB"), "low bandwidth": ("--bandwidth", "20kB/s")}.get(fault, ())
+    start_named(scene, root, NAMES[:2], *options)
+    regional = serve_by_contact(scene, lambda *_: None)
+
+    def serve(name: str, number: int) -> bytes | None:
+        if options:
+            return reply_product(number, f"<!--{secrets.token_hex(120_000)}-->")
+        return redirect(f"{regional.url}/p/{number}") if name == "bob" else None
+
+    scrape(scene, root, serve_by_contact(scene, serve), "crawl")
+
+
+@pytest.mark.kubo
+@pytest.mark.parametrize("case", ["two filters", "banners"])
+def test_each_first_fetch_is_paid_unless_it_is_refuted(scene: Scene, hardhat: Hardhat, case: str) -> None:
+    firsts: dict[int, str] = {}
+
+    def serve(name: str, number: int) -> bytes | None:
+        if case == "two filters" and name != "alice":
+            return NOTICES["reference"](number)
+        firsts.setdefault(number, name)
+        return reply_product(number, BANNERS[name])
+
+    site = serve_by_contact(scene, serve)
+    kubo = scene.closing.enter_context(running_kubo(scene.directory / "kubo"))
+    with paying_on(hardhat, scene.directory) as paid:
+        root = scene.root(*paid.options, *OPTIONS, "--host-rate", "8", "--ipfs", kubo.multiaddr)
+        workers = start_named(scene, root, NAMES)
+
+        scrape(scene, root, site, "submit", "--reward", f"{REWARD}wei", "--budget", f"{PAGES * REWARD}wei")
+
+        until(lambda: sum(paid.ether(worker.address) for worker in workers) >= PAGES * REWARD, "the rewards")
+        earned = Counter(firsts.values())
+        assert [paid.ether(worker.address) for worker in workers] == [earned[name] * REWARD for name in NAMES]
+    if case == "banners":
+        assert min(earned[name] for name in NAMES) >= PAGES // 5
+        assert sum(path.startswith("/p/") for path in site.paths) <= PAGES + 8
+
+
+@pytest.mark.slow
+def test_verdict_quotes_both_versions_if_nothing_decides(scene: Scene) -> None:
+    root = scene.root(*OPTIONS, "--host-rate", "20")
+    start_named(scene, root, NAMES[:2])
+    site = serve_by_contact(scene, lambda name, _: reply_html(f"<h1>{'Tea' if name == 'bob' else 'Milk'}</h1>"))
+    urls = scene.directory / "urls.txt"
+    urls.write_text(f"{site.url}/p/1\n{site.url}/p/2\n")
+    env = {"SWARM_URL": root.url, "SWARM_KEY": root.operator_key}
+
+    job = scene.start("job", ["swarm", "submit", str(urls), *FIELDS[:2], "-o", str(scene.directory / "a.csv")], env=env)
+
+    assert job.wait(TEST_TIMEOUT_S) == 4, job.tail()
+    messages = job.log.read_text()
+    assert [word in messages for word in ('"Tea"', '"Milk"', "alice", "bob")] == [True, True, False, False], messages

@@ -31,7 +31,7 @@ from rendezvous.ledger.ledger import Ledger
 from rendezvous.ledger.models.base import WorkerRef
 from rendezvous.ledger.models.ops import LedgerEvent
 from rendezvous.ledger.tasks.offers import WORKERS_PER_TRIAL, ChooseOffers, IdleWorker
-from swarm.model import Status, TaskId, Transition
+from swarm.model import Actor, Status, TaskId, Transition
 from swarm.wire import Offer, encode
 from swarm.wire.gossip import tag_recipient
 from swarm.wire.tasks import NO_HOST
@@ -52,6 +52,7 @@ BUSY_INTERVAL_S: Final = 1.0
 #: Some tasks become claimable without an event, for example when a quarantine ends. Other workers find them with their
 #: heartbeats, but for those that take only offers, the root must look.
 RECHECK_INTERVAL_S: Final = 2.0
+_MOVED_INTERVAL_S: Final = 0.05
 #: A worker that joins late, or was busy with other work, catches up by at most this many pages.
 MAX_MISSED_TURNS: Final = 5
 
@@ -87,6 +88,7 @@ class Offers:
         self._notify: Final = notify
         self._grant_times: Final = deque([-math.inf], maxlen=BUSY_PAGES)
         self._highest_turn = 0
+        self._moved_at = -math.inf
         #: The workers that had pending offers after the last round.
         self._recipients: set[Worker] = set()
         #: The pending tasks whose offers have been overdue before.
@@ -113,10 +115,13 @@ class Offers:
         if takes_turns:
             self.request()
             events = [event for event in events if event.host == NO_HOST]
+        is_moved = any(event.by is Actor.LEDGER and event.host != NO_HOST for event in events) and self.are_needed
+        if is_moved:
+            self._moved_at = self._clock()
         self._send_notices(events)
         if self.announcer is not None:
             self.announcer.handle_events(events)
-        return takes_turns
+        return takes_turns or is_moved
 
     def _send_notices(self, events: Sequence[LedgerEvent]) -> None:
         """Wake up to one idle worker for each task that became ready, and each whose filter accepts any of them."""
@@ -161,7 +166,8 @@ class Offers:
             self._missed.discard(event.task)
             if event.move is Transition.GRANT and event.host != NO_HOST and event.worker is not None:
                 self._grant_times.append(now)
-                if (worker := self._fleet.get(event.worker)) is not None:
+                is_turn = event.detail is None  # only the grants of comparisons have one
+                if is_turn and (worker := self._fleet.get(event.worker)) is not None:
                     self._count_turn(worker)
 
     async def round(self) -> float:
@@ -179,7 +185,12 @@ class Offers:
         return max(0.0, min(self._due_at, recheck_at, *deadlines) - self._clock())
 
     def _find_recheck_time(self) -> float:
-        """Return when to look for tasks on behalf of workers that never ask: after each poll, and periodically."""
+        """Return when to look for tasks on behalf of workers that never ask: after each poll, and periodically.
+
+        A page that the ledger has moved may wait for one worker, which no notice names, and which may be polling.
+        """
+        if self._chosen_at < self._moved_at + CLAIM_TIMEOUT_S:
+            return self._chosen_at + _MOVED_INTERVAL_S
         poll_times = [
             worker.last_poll or 0.0
             for worker in self._fleet.workers.values()

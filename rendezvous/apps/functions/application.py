@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from rendezvous.application import RootApplication
 from rendezvous.apps.functions.ledger.code_senders import AllowCode, DenyCode, allow_code, deny_code, fail_denied_tasks
-from rendezvous.ledger.hooks import Handlers, LedgerHooks, one_by_one
+from rendezvous.apps.functions.ledger.judge import CallJudge
+from rendezvous.ledger.hooks import Handlers, Judge, LedgerHooks, one_by_one
+from rendezvous.ledger.policy.families import CALL, FamilyRules
 from rendezvous.ledger.state.transaction import Transaction
 
 if TYPE_CHECKING:
@@ -16,10 +18,13 @@ if TYPE_CHECKING:
 
 
 class FunctionHooks(LedgerHooks):
-    """Keeps the permissions to send code, and fails the calls of requesters who have lost theirs."""
+    """Judges calls, keeps the permissions to send code, and fails the calls of requesters who have lost theirs."""
 
     def load_handlers(self) -> Handlers:
         return {AllowCode: one_by_one(allow_code), DenyCode: one_by_one(deny_code)}
+
+    def load_judge(self, family: FamilyRules) -> Judge | None:
+        return CallJudge() if family is CALL else None
 
     def sweep(self, tx: Transaction) -> bool:
         return fail_denied_tasks(tx)

@@ -245,8 +245,9 @@ class DoneItem(Value, frozen=True, kw_only=True):
     baseline_detail: str | None = None
     #: See ``UrlOutcome.look``.
     look: Look | None = None
-    #: What the comparison of this page with another worker's has shown, for the job's report.
-    note: str = ""
+    #: The reason and the detail of the completed task, which its judge sets.
+    reason: str | None = None
+    detail: str | None = None
 
 
 class FailedItem(Value, frozen=True, kw_only=True):

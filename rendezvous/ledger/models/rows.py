@@ -27,8 +27,9 @@ class Loss:
         restarted: True if the worker restarted, and False if the lease expired.
         boot: the boot ID that held the lease, if recorded.
         is_ignored: True if the loss does not count against the task (see ``retry.MAX_NEW_SUSPECTS``).
-        is_failure: True if the worker reported a failure, or a page that was doubted.
-        outcome: for a page, the failure's reason or ``Look.outcome``.
+        is_failure: True if the worker reported a failure, or a page that is being compared.
+        outcome: for a page, the failure's reason or its ``Look`` as JSON.
+        result: the CID of a page's result.
     """
 
     worker: int
@@ -38,6 +39,7 @@ class Loss:
     is_ignored: bool = False
     is_failure: bool = False
     outcome: str = ""
+    result: str = ""
 
 
 def decode_losses(text: str | None) -> list[Loss]:
@@ -118,7 +120,7 @@ class TaskRow(msgspec.Struct, gc=False):
         return [loss for loss in decode_losses(self.lost) if not loss.is_failure]
 
     def failures(self) -> list[Loss]:
-        """Return the latest failure of each worker that has failed this task, or whose page was doubted."""
+        """Return the latest failure of each worker that has failed this task, or whose page is being compared."""
         return [loss for loss in decode_losses(self.lost) if loss.is_failure]
 
     def add_loss(self, loss: Loss) -> None:
@@ -169,7 +171,7 @@ def encode_requirements(requirements: Requirements) -> str:
     key: dict[str, Any] = {"kind": requirements.kind, "tier": requirements.tier}
     if requires:
         key["requires"] = requires
-    for name in ("owner", "reserved_for", "job", "priority", "max_per_worker", "function", "away_s"):
+    for name in ("owner", "reserved_for", "preferred", "job", "priority", "max_per_worker", "function", "away_s"):
         if (value := getattr(requirements, name)) is not None:
             key[name] = value
     if requirements.passed_over:
@@ -213,6 +215,7 @@ def decode_requirements(key: str) -> Requirements:
         has_urls=values.get("has_urls", True),
         disputed=values.get("disputed", False),
         reserved_for=values.get("reserved_for"),
+        preferred=values.get("preferred"),
         prepaid=values.get("prepaid", False),
         job=values.get("job"),
         declined_by=frozenset(values.get("declined_by", ())),

@@ -108,7 +108,8 @@ class Requirements:
             such a minimum reaches it, so that different rewards do not split the queues of other swarms.
         disputed: two workers saw different pages, so a trusted worker should fetch it next.
         reserved_for: the only worker that may have the tasks, because it ran them before a restore.
-        prepaid: that worker has been paid for them, so they earn no further reward.
+        preferred: the worker that the tasks wait for while it can run them, so that pages can be compared.
+        prepaid: the worker that they are reserved for has been paid for them, so they earn no further reward.
         job: the job of the tasks, if a rule applies per job, or a worker that may not run them set them aside.
         has_urls: if False, no limit or rule for hosts applies.
         collateral_wei: if not 0, the root cannot fund channels for these tasks, so only workers with this much unearned
@@ -134,6 +135,7 @@ class Requirements:
     pays_below_wei: Wei = 0
     disputed: bool = False
     reserved_for: int | None = None
+    preferred: int | None = None
     prepaid: bool = False
     job: JobId | None = None
     has_urls: bool = True
@@ -346,8 +348,10 @@ def check_passed_over(requirements: Requirements, worker: int, *, has_other_work
 
     A task that was requeued from quarantine does not go back to the same worker even if there is no other.
     """
-    if worker == requirements.reserved_for:
+    if worker in (requirements.reserved_for, requirements.preferred):
         return None
+    if requirements.preferred is not None and has_other_worker:
+        return Refusal(RefusalCode.PASSED_OVER, "another worker has been chosen, to compare the page")
     if worker not in requirements.passed_over or not (has_other_worker or requirements.from_quarantine):
         return None
     if requirements.fault_scope is not None:

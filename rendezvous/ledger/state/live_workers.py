@@ -7,12 +7,11 @@ and changes only through operations, so the ledger schedules deterministically a
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Any, Final
 
 from cachetools import LRUCache
 
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.policy.blame import JobEvidence, SiteEvidence
 from rendezvous.ledger.policy.eligibility import Requirements, WorkerFacts, check_requirements
 from rendezvous.ledger.policy.order import Shares
 from rendezvous.ledger.policy.programs import LocalPrograms
@@ -25,8 +24,8 @@ LIVE_S: Final = 30.0
 MAX_TALLIES: Final = 1_000
 #: Forgetting a proven worker costs only the confirmation of an exception.
 _MAX_PROVEN: Final = 50_000
-#: The evidence about a site matters only while its pages are being fetched.
-_MAX_SITES: Final = 10_000
+#: The state of a job matters only while it runs.
+_MAX_JOBS: Final = 128
 
 
 def declines(facts: WorkerFacts, host: str | None) -> bool:
@@ -47,9 +46,8 @@ class LiveWorkers:
         self.accepted: Final[dict[int, int]] = {}
         #: The (job, fault scope, worker) of recent results. Each is also stored with None, which means any job.
         self.proven: Final[LRUCache[tuple[int | None, str | None, WorkerRef], bool]] = LRUCache(_MAX_PROVEN)
-        #: The outcomes of recent pages, by the number of their job, and by those of their job and host.
-        self.job_evidence: Final[LRUCache[int, JobEvidence]] = LRUCache(_MAX_SITES)
-        self.site_evidence: Final[LRUCache[tuple[int, int], SiteEvidence]] = LRUCache(_MAX_SITES)
+        #: What the judges remember of recent jobs, by their numbers.
+        self.job_states: Final[LRUCache[int, Any]] = LRUCache(_MAX_JOBS)
         #: The time by which workers should have reconnected after this root's start or last stall.
         self.reconnect_by: float | None = None
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
@@ -64,6 +62,11 @@ class LiveWorkers:
         self.old_leases: Final[dict[WorkerRef, frozenset[int]]] = {}
         #: The time of the last check, and the requirements that had ready tasks on hosts that aren't slow.
         self.other_work: tuple[float, Sequence[tuple[int, Requirements]]] | None = None
+
+    @property
+    def has_several(self) -> bool:
+        """True if more than one worker has polled recently."""
+        return len(self._last_polls) > 1
 
     def record_poll(self, worker: WorkerRef, facts: WorkerFacts, *, now: float) -> None:
         self._last_polls[worker] = (facts, now)
@@ -87,7 +90,6 @@ class LiveWorkers:
         if self.reconnect_by is not None:
             self.reconnect_by += by_s
         self.leases_s.clear()
-        self.site_evidence.clear()
         self.other_work = None
 
     def remove(self, worker: WorkerRef) -> None:

@@ -24,9 +24,9 @@ from rendezvous.ledger.policy.rate_limit import effective_rate
 from rendezvous.ledger.state.rules import IN_GRACE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.assignee import check_claim, is_live, not_found
-from rendezvous.ledger.tasks.blame import list_own_exclusions
 from rendezvous.ledger.tasks.failures import expire, fail_if_denied
 from rendezvous.ledger.tasks.faults import list_own_faults
+from rendezvous.ledger.tasks.quarantine import list_own_exclusions
 from rendezvous.ledger.tasks.renewals import may_resume, postpone_expiry, regrant_with_same_fence, renew_lease
 from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
@@ -196,7 +196,11 @@ def _issue_leases(tx: Transaction, picks: Sequence[_Pick]) -> None:
         postpone_expiry(tx, row)
         row.lease_until = min(tx.now + lease_s, row.expires_at)
         fence += 1
-        tx.transition(row, Transition.GRANT, Status.ACTIVE, Actor.WORKER)
+        detail = None
+        if row.requirements.preferred is not None:
+            detail = "the worker was chosen for a comparison"
+            tx.hosts.place_now(row, preferred=None)
+        tx.transition(row, Transition.GRANT, Status.ACTIVE, Actor.WORKER, detail=detail)
         poll.granted.append((row, bodies[row.seq], row.lease_until - tx.now, False))
 
 

@@ -212,7 +212,7 @@ class Claimants:
 
     def must_check_host(self, claimant: Claimant, requirements: Requirements, host: int) -> bool:
         """Return whether a claimant that is eligible for some tasks in general may not be so on a host."""
-        has_restrictions = requirements.from_quarantine or bool(requirements.passed_over)
+        has_restrictions = requirements.from_quarantine or bool(requirements.passed_over or requirements.preferred)
         return self.needs_host_checks or has_restrictions or host in claimant.probation_hosts
 
     def is_eligible(
@@ -273,8 +273,7 @@ class Claimants:
             rules=tx.rule_cache.rules,
             job=job,
             contexts=tx.rule_cache.contexts(requirements),
-            has_other_worker=poll.worker.n in requirements.passed_over
-            and self._has_other_worker(poll, requirements, host),
+            has_other_worker=self._has_other_worker(poll, requirements, host),
             has_cleaner_worker=host is not None and self._has_cleaner_worker(poll, requirements, host),
             slow=slow,
             swarm=self._swarm.bucket if self._swarm is not None and rate_limited else None,
@@ -297,13 +296,19 @@ class Claimants:
         return bool(self._holders.get((host, poll.op.facts.prefix), set()) - {poll.worker.n})
 
     def _has_other_worker(self, poll: PollState, requirements: Requirements, host: HostState | None) -> bool:
-        """Return whether a live worker that is neither passed over nor banned meets the requirements."""
+        """Return whether the tasks have a better worker to wait for, if they pass over this one."""
         tx = self._tx
+        if poll.worker.n not in requirements.passed_over and requirements.preferred is None:
+            return False
         if requirements.fault_scope is not None:
             return has_better_worker(tx, poll.worker.n, requirements)
         if host is None and requirements.has_urls and tx.counter(RECORD):
             return False  # the others may be quarantined on some hosts, so each host is checked separately
-        return any(iter_other_workers(tx, requirements, host.n if host else None, tried=requirements.passed_over))
+        number = host.n if host else None
+        if requirements.preferred is not None:
+            among = [tx.worker_by_number(requirements.preferred).ref]
+            return any(iter_other_workers(tx, requirements, number, tried=(), among=among))
+        return any(iter_other_workers(tx, requirements, number, tried=requirements.passed_over))
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: HostState) -> bool:
         """Return whether another live worker with a clean record could run the tasks, if a rule depends on that."""

@@ -25,7 +25,7 @@ from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from rendezvous.ledger.tasks.quarantine import record_lost_lease
 from swarm.model import TERMINAL, Actor, Reason, Status, Transition
 
-HAS_NO_PAGE: Final = Sql("""
+_HAS_NO_PAGE: Final = Sql("""
     SELECT 1 FROM crawls WHERE job = :job AND NOT EXISTS (
         SELECT 1 FROM job_counts WHERE job_counts.job = crawls.job AND tasks > 0 AND status = 'completed')
 """)
@@ -74,7 +74,7 @@ def fail(
         max_attempts=row.max_attempts,
         rules=tx.settings.retry,
         rng=tx.rng,
-        is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(HAS_NO_PAGE, job=row.job)),
+        is_first_page=reason in UNREACHABLE_REASONS and bool(tx.db.rows(_HAS_NO_PAGE, job=row.job)),
         is_rate_limit=is_rate_limit,
     )
     if delay_s is None:
@@ -226,6 +226,7 @@ def reconsider_passed_over(tx: Transaction, row: TaskRow) -> None:
         passed_over=frozenset({worker for worker, _ in tried} | {failure.worker for failure in failures}),
         declined_by=frozenset(),  # their owners may have changed their settings
         disputed=False,
+        preferred=None,
         suspect=is_suspect(losses=len(losses), restarts=restarts, attempts=row.attempts, max_attempts=row.max_attempts),
         from_quarantine=row.requirements.from_quarantine and (row.passed_until or 0.0) > tx.now,
     )

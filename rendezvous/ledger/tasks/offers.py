@@ -87,6 +87,8 @@ def choose_offers(tx: Transaction, op: ChooseOffers) -> dict[WorkerRef, list[Off
         return {}
     ready = [decode_requirements(key) for _, key in tx.db.rows(READY_REQUIREMENTS)]
     capable = [worker for worker in op.workers if any(_is_capable(worker, required) for required in ready)]
+    if preferred := {tx.worker_by_number(required.preferred).ref for required in ready if required.preferred}:
+        capable.sort(key=lambda worker: worker.ref not in preferred)  # a check must not wait for its worker's turn
     for first in range(0, len(capable), WORKERS_PER_TRIAL):
         trial = _Trial(tx, capable[first : first + WORKERS_PER_TRIAL], op.offered)
         picks = _deal(trial)

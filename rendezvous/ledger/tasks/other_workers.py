@@ -3,18 +3,36 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from rendezvous.ledger.models.base import WorkerRef
+from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.policy.egress import check_egress
 from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.hours import check_hours
+from rendezvous.ledger.policy.leases import REARM_S
 from rendezvous.ledger.policy.versions import check_approved
 from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.transaction import Transaction
 
+#: Workers usually reconnect within this time of their root's start.
+RECONNECT_S: Final = 10.0
+
+
+def awaits_workers(tx: Transaction, row: TaskRow) -> bool:
+    """Return whether the root has just restarted during a task's job, and only one of its workers is back."""
+    started_at = (tx.fleet.reconnect_by or 0.0) - REARM_S
+    is_recent = max(row.created_at, tx.now - RECONNECT_S) < started_at
+    return is_recent and not tx.fleet.has_several and tx.counter("worker") > 1
+
 
 def iter_other_workers(
-    tx: Transaction, requirements: Requirements, host: int | None, *, tried: Iterable[int]
+    tx: Transaction,
+    requirements: Requirements,
+    host: int | None,
+    *,
+    tried: Iterable[int],
+    among: Iterable[WorkerRef] | None = None,
 ) -> Iterator[WorkerRef]:
     """Yield the live workers that could run a task on a host, now or after their current work.
 
@@ -27,7 +45,7 @@ def iter_other_workers(
     excluded |= tx.rule_cache.list_excluded(requirements)
     if name is not None:
         excluded |= tx.rule_cache.list_barred_from(name)
-    for ref, facts in tx.fleet.iter_eligible(requirements, now=tx.now):
+    for ref, facts in tx.fleet.iter_eligible(requirements, now=tx.now, among=among):
         if ref in excluded or facts.is_stalled or (requirements.has_urls and declines(facts, name)):
             continue
         flag = tx.rule_cache.flags(facts.prefix).get(host or 0)

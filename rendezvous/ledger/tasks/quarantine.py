@@ -5,6 +5,8 @@ This module applies the ``quarantine``, ``egress`` and ``budget`` rules from ``r
 
 from __future__ import annotations
 
+from itertools import islice
+
 import attrs
 
 from rendezvous.ledger.db.writer import Sql
@@ -28,12 +30,16 @@ from rendezvous.ledger.policy.quarantine import (
 from rendezvous.ledger.policy.rate_limit import slow_down
 from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.rules import QUARANTINE, SECOND_ORDER, record_of
+from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.other_workers import iter_other_workers
 from swarm.model import Actor, Status, TaskId, Transition
+from swarm.wire.workers import SITE_FAILS, Stall, to_line
 
 #: The actor name for automatic actions in the audit log.
 POLICY = "policy"
+#: The number of sites that a worker's owner is told about.
+MAX_LISTED_SITES = 3
 
 WORKERS_ON_HOST = Sql("""
     SELECT count(DISTINCT tasks.worker) FROM tasks JOIN lanes ON lanes.n = tasks.lane
@@ -177,6 +183,33 @@ def _quarantine(tx: Transaction, worker: WorkerRow, row: TaskRow, record: HostRe
     subject = f"{worker.ref.address}:{worker.ref.instance} on {row.host_name}"
     log_action(tx, who=POLICY, action="quarantined", subject=subject, why=reason)
     requeue_held(tx, worker.n, row.host, by=Actor.LEDGER, who=None, why=f"its worker is quarantined: {reason}")
+
+
+def quarantine_worker(tx: Transaction, worker: int, host: int, *, for_s: float, by: str | None, why: str) -> bool:
+    """Quarantine a worker because of its results. Return False if it already is."""
+    record = tx.rule_cache.records(worker).get(host, CLEAN)
+    if record.is_quarantined(tx.now):
+        return False
+    tx.rule_cache.save_record(worker, host, start_quarantine(record, for_s=for_s, by=by, why=to_line(why), now=tx.now))
+    ref = tx.worker_by_number(worker).ref
+    scope = tx.hosts.host(host).host
+    where = "everywhere" if scope == EVERYWHERE else f"{'on' if by else 'from'} {scope}"
+    log_action(tx, who=POLICY, action="quarantined", subject=f"{ref.address}:{ref.instance} {where}", why=why)
+    return True
+
+
+def list_own_exclusions(tx: Transaction, worker: int) -> tuple[Stall, ...]:
+    """Describe to a worker's owner the sites on which other workers have done better."""
+    stalls = (
+        Stall(
+            code=SITE_FAILS,
+            message=to_line(f"this worker gets no pages of {tx.hosts.host(host).host}: {record.quarantined_why}"),
+            hint="check this machine for a web filter, a sign-in portal, a proxy or a low limit, and read its log",
+        )
+        for host, record in tx.rule_cache.records(worker).items()
+        if record.quarantined_by == POLICY and record.is_quarantined(tx.now)
+    )
+    return tuple(islice(stalls, MAX_LISTED_SITES))
 
 
 def _flag_egress(tx: Transaction, worker: WorkerRow, row: TaskRow, others: list[HostRecord]) -> None:

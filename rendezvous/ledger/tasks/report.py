@@ -13,6 +13,7 @@ import msgspec
 import orjson
 
 from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.hooks import Judges
 from rendezvous.ledger.models.ops import (
     DoneItem,
     FailedItem,
@@ -34,8 +35,6 @@ from rendezvous.ledger.tasks.assignee import (
     repeated_release,
     repeated_result,
 )
-from rendezvous.ledger.tasks.blame import review_failure, review_page
-from rendezvous.ledger.tasks.call_checks import check_failure, judge_result
 from rendezvous.ledger.tasks.failures import (
     fail,
     fail_if_denied,
@@ -44,30 +43,18 @@ from rendezvous.ledger.tasks.failures import (
     release_task,
     set_report,
 )
-from rendezvous.ledger.tasks.faults import blame_failed_workers, record_failure, record_result
 from rendezvous.ledger.tasks.quarantine import Report, clear_strikes, handle_block_report, record_accepted_result
 from rendezvous.ledger.tasks.renewals import compute_usual_end, renew_lease, resume_for_report, resume_running_call
 from rendezvous.ledger.tasks.reservations import use_reservation
 from rendezvous.ledger.tasks.slow_hosts import record_duration, record_slow_leases
 from rendezvous.ledger.tasks.spot_checks import (
-    fail_disputed,
-    hold_for_confirmation,
-    hold_misread,
     record_passed_check,
-    reject_page,
-    reject_result,
-    reset_streaks,
 )
 from rendezvous.ledger.tasks.unstarted import UNSTARTED
-from swarm.content.calls import RESULT_KEY
 from swarm.content.capture import NO_ROUTE
 from swarm.content.manifest import RENDER_LABEL
 from swarm.model import (
-    DUPLICATE,
-    GONE,
-    OUT_OF_SCOPE,
     REPLACED,
-    UNCONFIRMED,
     Actor,
     Reason,
     Refusal,
@@ -76,7 +63,6 @@ from swarm.model import (
     TaskId,
     Transition,
 )
-from swarm.stored_text import MOVED_DETAIL, add_unchecked_pages, read_unchecked_pages
 from swarm.wire.codec import fit_report
 
 #: The number of boot IDs stored per worker. A late poll from an earlier boot must not take the current boot's leases.
@@ -142,7 +128,7 @@ class PollState(msgspec.Struct, eq=False):
         return self.op.facts.name or self.worker.ref.address
 
 
-def process_reports(tx: Transaction, ops: Sequence[ProcessPoll]) -> list[PollState]:
+def process_reports(tx: Transaction, ops: Sequence[ProcessPoll], judges: Judges) -> list[PollState]:
     """Process everything in a batch of polls except the granting of new tasks."""
     fetch_tasks = tx.prefetch_tasks(task for op in ops for task in _referenced_tasks(op))
     polls = [PollState(op, worker) for op, worker in zip(ops, tx.workers([op.worker for op in ops]), strict=True)]
@@ -156,7 +142,7 @@ def process_reports(tx: Transaction, ops: Sequence[ProcessPoll]) -> list[PollSta
     )
     reports: list[Report] = []
     for poll in polls:
-        reports += _process_poll(tx, poll, tasks)
+        reports += _process_poll(tx, poll, tasks, judges)
     tx.db.write(INSERT_MANIFEST, [manifest for poll in polls for manifest in poll.manifests])
     tx.write()
     for report in reports:  # only after all of the batch's outcomes are recorded
@@ -209,7 +195,7 @@ def _read_leases(tx: Transaction, polls: Sequence[PollState], tasks: Container[T
         record_slow_leases(tx, poll.worker.ref, poll.leases)
 
 
-def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]) -> Iterator[Report]:
+def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow], judges: Judges) -> Iterator[Report]:
     op, worker = poll.op, poll.worker
     for lease, requests in op.charges:
         row = tasks.get(lease.task)
@@ -218,12 +204,12 @@ def _process_poll(tx: Transaction, poll: PollState, tasks: dict[TaskId, TaskRow]
         if RENDER_LABEL in row.requirements.requires.labels:  # otherwise any worker could pause the whole swarm
             tx.hosts.charge(row.host, requests)
     for done in op.done:
-        outcome = _handle_result(tx, poll, tasks.get(done.task), done)
+        outcome = _handle_result(tx, poll, tasks.get(done.task), done, judges)
         poll.ended.append(TaskOutcome(task=done.task, fence=done.fence, outcome=outcome))
     for failed in op.failed:
         row = tasks.get(failed.task)
         is_retry = row is not None and row.reason == Reason.BLOCKED
-        outcome, is_new = _handle_failure(tx, poll, row, failed)
+        outcome, is_new = _handle_failure(tx, poll, row, failed, judges)
         poll.ended.append(TaskOutcome(task=failed.task, fence=failed.fence, outcome=outcome))
         if row is not None and is_new and (failed.reason == Reason.BLOCKED or failed.retry_after_s is not None):
             reason = f"{failed.reason}: {failed.detail}" if failed.detail else failed.reason
@@ -252,7 +238,9 @@ def _is_interrupted(row: TaskRow, op: ProcessPoll) -> bool:
     return not any((item.task, item.fence) == (row.id, row.fence) for items in (op.held, op.done) for item in items)
 
 
-def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: DoneItem) -> Status | Refusal:
+def _handle_result(
+    tx: Transaction, poll: PollState, row: TaskRow | None, item: DoneItem, judges: Judges
+) -> Status | Refusal:
     worker = poll.worker
     if row is None:
         return not_found(item.task)
@@ -273,9 +261,8 @@ def _handle_result(tx: Transaction, poll: PollState, row: TaskRow | None, item: 
         )
     use_reservation(tx, row)
     row.ran_s = item.ran_s or None
-    if row.requirements.rules.returns_value:
-        return _handle_call_result(tx, poll, row, item)
-    return _handle_page_result(tx, poll, row, item)
+    reviewed = judges[row.requirements.rules].review_result(tx, poll, row, item)
+    return _accept(tx, poll, row, reviewed) if isinstance(reviewed, DoneItem) else reviewed
 
 
 def _check_reporter(tx: Transaction, row: TaskRow, worker: int, fence: int) -> Refusal | None:
@@ -287,42 +274,6 @@ def _check_reporter(tx: Transaction, row: TaskRow, worker: int, fence: int) -> R
     if refusal is None or _is_honoured_after_cancel(tx, row, worker, fence):
         return None
     return refusal
-
-
-def _handle_call_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
-    if item.call_record is None:
-        why = f'the result of a call must have exactly one record, of the form {{"{RESULT_KEY}": VALUE}}'
-        return reject_result(tx, poll.worker, row, why)
-    record_result(tx, poll.worker, row)
-    if item.call_digest is not None:
-        poll.earned = poll.earned or row.on_channels  # the voucher for a held result follows in a later poll
-        verdict = judge_result(tx, poll.worker, row, item, {RESULT_KEY: item.call_digest})
-        if not isinstance(verdict, DoneItem):
-            return verdict
-        item = verdict
-        reset_streaks(tx, [failure.worker for failure in row.failures()])
-    blame_failed_workers(tx, row)
-    return _accept(tx, poll, row, item)
-
-
-def _handle_page_result(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status | Refusal:
-    worker = poll.worker
-    is_held = item.waits is not None and row.status is Status.ACTIVE and not row.requirements.prepaid
-    poll.earned = poll.earned or (is_held and row.on_channels)  # the voucher follows in a later poll
-    if item.refuted is not None:
-        if is_held:
-            hold_misread(tx, worker, row, item)
-        return reject_page(tx, worker, row, item)
-    if item.disputed is not None:
-        return fail_disputed(tx, worker, row, item.disputed)
-    if is_held:
-        return hold_for_confirmation(tx, worker, row, item)
-    if row.requirements.rules.depends_on_site:
-        reviewed = review_page(tx, worker, row, item, name=poll.worker_name)
-        if isinstance(reviewed, Refusal):
-            return reviewed
-        item = reviewed
-    return _accept(tx, poll, row, item)
 
 
 def _accept(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> Status:
@@ -344,11 +295,9 @@ def _complete(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) ->
     row.result = item.cid
     row.result_bytes = item.size_bytes
     row.lease_until = None
-    doubts = read_unchecked_pages(row.detail) if row.detail else ()
-    _describe_completion(row, item)
-    if item.note:
-        row.detail = f"{item.note}; {row.detail}" if row.detail else item.note
-    row.detail = add_unchecked_pages(row.detail, doubts)
+    row.detail = item.detail
+    if row.reason != REPLACED:  # or else the result was in flight when its task was cancelled
+        row.reason = item.reason
     row.accepted = tx.now  # any spot check has already passed
     if item.manifest is not None:
         poll.manifests.append(_build_manifest_row(item))
@@ -366,24 +315,6 @@ def _build_manifest_row(item: DoneItem) -> dict[str, Any]:
     if item.call_record is not None and item.inline_record is not None:
         row |= {"record_cid": item.call_record.cid, "record": item.inline_record}
     return row
-
-
-def _describe_completion(row: TaskRow, item: DoneItem) -> None:
-    """Set the reason and the detail of a completed task."""
-    row.detail = item.baseline_detail
-    if row.reason == REPLACED:  # the result was in flight when its task was cancelled
-        return
-    row.reason = DUPLICATE if item.same_as is not None else GONE if item.is_gone else None
-    if item.opt_out is not None:
-        row.reason, row.detail = Reason.OPTED_OUT, item.opt_out
-    elif item.same_as == row.id:
-        row.reason, row.detail = OUT_OF_SCOPE, "it redirects to a URL that --scope or --exclude rejects"
-    elif item.same_as is not None:
-        row.detail = f"task {item.same_as} has the same page" + (MOVED_DETAIL if item.is_moved else "")
-    elif item.unchecked is not None and row.requirements.rules.returns_value:
-        row.reason, row.detail = UNCONFIRMED, f"the result was not checked: {item.unchecked}"
-    elif item.unchecked is not None and row.detail is None:  # a page with a reason counts as one without rows
-        row.detail = f"not verified by another fetch: {item.unchecked}"
 
 
 def _is_honoured_after_cancel(tx: Transaction, row: TaskRow, worker: int, fence: int) -> bool:
@@ -414,7 +345,7 @@ def _save_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneIt
 
 
 def _handle_failure(
-    tx: Transaction, poll: PollState, row: TaskRow | None, item: FailedItem
+    tx: Transaction, poll: PollState, row: TaskRow | None, item: FailedItem, judges: Judges
 ) -> tuple[Status | Refusal, bool]:
     """Return the response to a failure report, and whether it was recorded as a new failed attempt."""
     worker = poll.worker
@@ -430,7 +361,7 @@ def _handle_failure(
         detail = f"{detail} (worker {poll.worker_name})"
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
-    if _requeue_elsewhere(tx, poll, row, item):
+    if judges[row.requirements.rules].review_failure(tx, poll, row, item):
         return row.status, item.reason == Reason.BLOCKED  # a banned worker still cools off
     _record_statistics(tx, row, poll, done=False)
     row.ran_s = item.ran_s or None
@@ -449,14 +380,6 @@ def _handle_failure(
     if row.requirements.has_context and item.reason == Reason.BLOCKED and not is_rate_limit:
         tx.rule_cache.record_profile_outcome(row.requirements, accepted=False)
     return row.status, True
-
-
-def _requeue_elsewhere(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
-    """Record a failure. Return True if the task was requeued, because its worker is suspected or is being checked."""
-    worker, rules = poll.worker, row.requirements.rules
-    if rules.depends_on_site:
-        return review_failure(tx, worker, row, item, name=poll.worker_name)
-    return rules.returns_value and (record_failure(tx, worker, row, item) or check_failure(tx, worker, row, item))
 
 
 def _handle_release(

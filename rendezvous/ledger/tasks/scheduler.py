@@ -323,6 +323,7 @@ class ReadyTasks:
             or awaits_proven_worker(self._tx, worker, requirements)
             or worker in requirements.declined_by
             or requirements.reserved_for not in (None, worker)
+            or requirements.preferred not in (None, worker)
             or requirements.collateral_wei
             or requirements.pays_vouchers
             for _, requirements in self._ready_requirements()

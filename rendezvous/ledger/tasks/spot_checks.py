@@ -26,7 +26,7 @@ from rendezvous.ledger.policy.outvotes import (
     needs_pause,
     returns_wrong_results,
 )
-from rendezvous.ledger.policy.quarantine import CLEAN, start_quarantine
+from rendezvous.ledger.policy.quarantine import CLEAN
 from rendezvous.ledger.policy.retry import PASSED_OVER_S
 from rendezvous.ledger.policy.spot_checks import (
     BAN_S,
@@ -35,12 +35,11 @@ from rendezvous.ledger.policy.spot_checks import (
     streak_after_failed_check,
     streak_after_outvoted,
 )
-from rendezvous.ledger.state.audit_log import log_action
 from rendezvous.ledger.state.shared_rate_limit import EVERYWHERE
 from rendezvous.ledger.state.transaction import Transaction
 from rendezvous.ledger.tasks.comparisons import add_fetch, load_fetches, misreads_most_pages, set_verdict
 from rendezvous.ledger.tasks.failures import release_task
-from rendezvous.ledger.tasks.quarantine import POLICY, record_accepted_result, record_lost_lease
+from rendezvous.ledger.tasks.quarantine import quarantine_worker, record_accepted_result, record_lost_lease
 from swarm.model import Actor, Reason, Refusal, RefusalCode, Status, Transition
 from swarm.stored_text import add_unchecked_pages, read_unchecked_pages
 
@@ -56,7 +55,6 @@ INCREMENT_STREAK: Final = Sql("UPDATE workers SET found_right = coalesce(found_r
 INSERT_HELD_RESULT: Final = Sql("""
     INSERT INTO first_results (seq, fence, worker, view, at) VALUES (:seq, :fence, :worker, :view, :at)
 """)
-CREDIT: Final = Sql("UPDATE tasks SET worker = :worker WHERE seq = :seq")
 HELD_RESULTS: Final = Sql("""
     SELECT first_results.fence, first_results.worker, coalesce(is_misread, 0)
     FROM first_results LEFT JOIN comparisons ON comparisons.fence = first_results.fence
@@ -273,12 +271,4 @@ def _ban(tx: Transaction, worker: WorkerRow, reported: TaskRow, reason: str) -> 
 
 def _quarantine(tx: Transaction, worker: WorkerRow, scope: str, reason: str) -> bool:
     """Quarantine a worker on all hosts or from a function's kind. Return False if it already is."""
-    host = tx.hosts.named(scope).n
-    record = tx.rule_cache.records(worker.n).get(host, CLEAN)
-    if record.is_quarantined(tx.now):
-        return False
-    tx.rule_cache.save_record(worker.n, host, start_quarantine(record, for_s=BAN_S, by=None, why=reason, now=tx.now))
-    where = "everywhere" if scope == EVERYWHERE else f"from {scope}"
-    subject = f"{worker.ref.address}:{worker.ref.instance} {where}"
-    log_action(tx, who=POLICY, action="quarantined", subject=subject, why=reason)
-    return True
+    return quarantine_worker(tx, worker.n, tx.hosts.named(scope).n, for_s=BAN_S, by=None, why=reason)

@@ -22,13 +22,12 @@ TRANSIENT: Final = frozenset(
         RefusalCode.IPFS_UNAVAILABLE,
         RefusalCode.STORE_FULL,
         RefusalCode.RATE_LIMITED,
-        RefusalCode.RESULT_HELD,
         RefusalCode.SHUTTING_DOWN,
         RefusalCode.INTERNAL,
     }
 )
 #: The lease has ended. The result can be reused if the task is granted again.
-STALE: Final = frozenset({RefusalCode.INVALID_ASSIGNEE, RefusalCode.LEASE_EXPIRED})
+STALE: Final = frozenset({RefusalCode.INVALID_ASSIGNEE, RefusalCode.LEASE_EXPIRED, RefusalCode.RESULT_HELD})
 #: The root cannot parse the poll, presumably because of one report, which must not block the others.
 MALFORMED: Final = frozenset({RefusalCode.BAD_REQUEST, RefusalCode.UNSTORABLE_TEXT, RefusalCode.BODY_TOO_LARGE})
 
@@ -140,9 +139,6 @@ class ReportQueue:
     def _postpone(self, report: Report, error: ErrorBody | None, now: float) -> None:
         key = (report.entry.task, report.entry.fence)
         retry_after_s = min((error.retry_after_s if error else None) or 0.0, MAX_RETRY_AFTER_S)
-        if error is not None and error.code == RefusalCode.RESULT_HELD:  # nothing is wrong, so there is no backoff
-            report.not_before = now + (retry_after_s or RETRY_DELAY_S)
-            return
         delay_s = backoff_delay(RETRY_DELAY_S, MAX_RETRY_DELAY_S, retries=report.tries)
         report.not_before = now + max(delay_s, retry_after_s)
         report.tries += 1

@@ -10,10 +10,12 @@ from msgspec.structs import replace
 from rendezvous.apps.crawler.ledger import cookies
 from rendezvous.ledger.db.reading import Reader
 from rendezvous.ledger.db.writer import Sql, Writer
-from rendezvous.ledger.hooks import Handlers, LedgerHooks, one_by_one
+from rendezvous.ledger.hooks import Handlers, Judge, LedgerHooks, one_by_one
 from rendezvous.ledger.models.ops import ChangeRules, Follow
 from rendezvous.ledger.models.rows import TaskRow
+from rendezvous.ledger.policy.families import PAGE, FamilyRules
 from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.other_workers import awaits_workers
 from swarm.apps.crawler.outputs.columns import COLUMNS_KEY, columns_of
 from swarm.model import CRAWL_KIND, JobId, TaskId
 from swarm.wire import CrawlView, TaskBody
@@ -38,7 +40,7 @@ class _PageFollower:
 
 
 class CrawlerHooks(LedgerHooks):
-    """Queues the links of pages. Adds the request options and cookies to grants, and removes a list's columns."""
+    """Judges pages and queues their links. Adds request options and cookies to grants."""
 
     link_follower = _PageFollower()
 
@@ -60,6 +62,13 @@ class CrawlerHooks(LedgerHooks):
             field_stats.EndWarnings: one_by_one(field_stats.end_warnings),
         }
 
+    def load_judge(self, family: FamilyRules) -> Judge | None:
+        if family is not PAGE:
+            return None
+        from rendezvous.apps.crawler.ledger.judge import PageJudge
+
+        return PageJudge()
+
     def prefetch_grants(self, tx: Transaction, grants: Iterable[tuple[TaskRow, str]]) -> None:
         cookies.prefetch_cookies(tx, grants)
 
@@ -67,6 +76,8 @@ class CrawlerHooks(LedgerHooks):
         if COLUMNS_KEY in task.meta:
             _, meta = columns_of(task.meta)
             task = replace(task, meta=meta)
+        if task.urls and (tx.fleet.has_several or row.lost or awaits_workers(tx, row)):
+            task = replace(task, is_compared=True)
         return cookies.attach_secrets(tx, row, task)
 
     def sweep(self, tx: Transaction) -> bool:
@@ -77,6 +88,10 @@ class CrawlerHooks(LedgerHooks):
         return revisit_previous_pages(tx)
 
     def before_commit(self, tx: Transaction) -> None:
+        if tx.fleet.job_states:
+            from rendezvous.apps.crawler.ledger.comparing import move_tasks
+
+            move_tasks(tx)
         if any(event.kind == CRAWL_KIND for event in tx.events):
             from rendezvous.apps.crawler.ledger.operations import release_waiting_links
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 import orjson
 
+from rendezvous.apps.crawler.ledger.comparing import is_movable
 from rendezvous.apps.crawler.ledger.frontier.batch import Batch, load_rules
 from rendezvous.apps.crawler.ledger.frontier.guards import Trail
 from rendezvous.apps.crawler.ledger.frontier.pages import Page, read_origins
@@ -24,7 +25,6 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.models.views import unpack
 from rendezvous.ledger.state.request_options import request_of
 from rendezvous.ledger.state.transaction import Transaction
-from rendezvous.ledger.tasks.blame import awaits_opinion
 from rendezvous.ledger.tasks.submit import jobs_by_id
 from swarm.apps.crawler.links.skips import PROBLEMS
 from swarm.model import CRAWL_KIND, Refusal, RefusalCode, Status, TaskId
@@ -103,7 +103,8 @@ def _visit(batch: Batch, page: Page, task: TaskRow | None) -> TaskId | None:
     if task.job not in batch.crawls or rechecked is not None:
         return rechecked
     is_start = not page.origin.body.get("spec", {}).get("depth")
-    if is_start and report.look is not None and awaits_opinion(batch.tx, task, report.look):
+    is_new = all(fetch.worker != task.worker for fetch in task.failures())
+    if is_start and report.look is not None and report.look.redirect and is_new and is_movable(task):
         return UNFOLLOWED  # a portal would become part of the crawl's scope
     return Visit(Frontier(batch, task, page.origin), page).process()
 

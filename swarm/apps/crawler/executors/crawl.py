@@ -18,7 +18,7 @@ from msgspec import Meta
 from swarm.apps.crawler.executors.cut_pages import CutCheck
 from swarm.apps.crawler.executors.each_url import check_status, each_url, outcome_of, prepare_accept, store_page
 from swarm.apps.crawler.executors.login import check_login, flag_login_form
-from swarm.apps.crawler.executors.looks import FILE_LOOK, describe_look
+from swarm.apps.crawler.executors.looks import describe_look
 from swarm.apps.crawler.executors.notices import NoticeCheck
 from swarm.apps.crawler.executors.pagination import announces_more, read_headers
 from swarm.apps.crawler.executors.render import read_page
@@ -223,7 +223,7 @@ async def _parse_and_store(
 ) -> UrlOutcome:
     """Parse a response, and store its body, rows and links."""
     if (outcome := await _store_if_unparsable(capture, spec, tools)) is not None:
-        return msgspec.structs.replace(outcome, look=FILE_LOOK)
+        return outcome
     page, parsed = await _parse_page(capture, task, spec, tools, parser)
     tools.losses.update(parsed.losses)
     outlinks = await _collect_links(page, parsed, spec, tools, parser)
@@ -231,8 +231,7 @@ async def _parse_and_store(
     outcome = await _store_parsed(page, parsed, outlinks, spec, tools)
     if not outlinks.names:  # a sitemap or a feed
         return outcome
-    rows = parsed.records if parsed.found else b""
-    look = describe_look(task, page, rows, missing=spec.extract.keys() - parsed.found, links=outlinks.links)
+    look = describe_look(task, page, parsed.records, parsed.found, links=outlinks.links)
     return msgspec.structs.replace(outcome, look=look)
 
 

@@ -53,7 +53,7 @@ class Fetch(ListExecutor):
         async def process(capture: Capture) -> UrlOutcome:
             await self._check_page(task, capture, tools, spec.ok_status or _ANY_BUT_ERRORS)
             page, _ = await read_page(capture, spec, tools.renderer, _extract_nothing)
-            return await store_page(page, tools, {}, look=describe_look(task, page, b""))
+            return await store_page(page, tools, {}, look=describe_look(task, page))
 
         return await each_url(task, tools, process)
 

@@ -1,67 +1,78 @@
-"""The look of a page, by which the root tells a site's pages from a filter's (``rendezvous.ledger.policy.blame``)."""
+"""The look of a page, by which the root compares workers (``rendezvous.apps.crawler.policy.comparison``)."""
 
 from __future__ import annotations
 
 import re
-import zlib
-from collections.abc import Collection, Iterable, Sequence
+from binascii import crc32, crc_hqx
+from collections.abc import Collection, Sequence
+from itertools import filterfalse, repeat
 from typing import Final
 
-from swarm.content.manifest import Look
+from swarm.content.manifest import MAX_EXCERPT_CHARS, SAMPLE_WORDS, Look
 from swarm.content.steps import Step
 from swarm.executors.base import Capture
-from swarm.system.net.urls import is_same_site
+from swarm.system.net.urls import host_of, is_same_site
 from swarm.wire import TaskBody
 
-#: The look of a file that is not parsed, such as an image.
-FILE_LOOK: Final = Look("file")
-#: The pages of a site begin alike, however their contents differ.
-_LAYOUT_BYTES: Final = 1024
-#: A longer text is rarely a notice, and would take too long to search.
-_MAX_NOTICE_BYTES: Final = 4096
-_TAG: Final = re.compile(rb"<([a-zA-Z][\w-]*)")
-#: The parts that vary between the copies of a notice: URLs, and long words with a digit, such as times and IDs.
-_VARIABLE: Final = re.compile(rb"https?(?:://|%3[Aa])[^\s\"<>]*|(?<![\w:.-])(?=[\w:.-]{6})[a-zA-Z_:.-]*+\d[\w:.-]*+")
+#: This bounds the time that a page takes in the worker's own process.
+_MAX_BYTES: Final = 256 * 1024
+_TEXT_TYPE: Final = re.compile(r"^$|text/|html|json|xml", re.IGNORECASE)
+_MARKUP: Final = re.compile(rb"(?is)<(?:(script|style)\b.*?(?:</\1>|\Z)|!--.*?(?:-->|\Z)|[^<>]*+>)")
+_JSON_KEY: Final = re.compile(rb'"[^"]*+":(?:null)?')
+_PUNCTUATION: Final = b"!\"#$&'()*+,-:;<=>?@[\\]^_`{|}~"
+_TO_SPACES: Final = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
+#: A number, an ID, a path or a host name. These vary between the copies of a notice.
+_VARIABLE: Final = re.compile(rb"[\d/%]|\.\w")
 
 
 def describe_look(
     task: TaskBody,
     page: Capture,
-    rows: bytes,
+    rows: bytes = b"",
+    found: Collection[str] = (),
     *,
-    missing: Collection[str] = (),
-    links: Iterable[str] = (),
-    steps: Sequence[Step] = (),
+    links: Sequence[str] = (),
+    has_steps: bool = False,
+    step: Step | None = None,
 ) -> Look | None:
-    """Return a page's look, or None if it must not be requested again.
+    """Return a page's look, or None if it is a file, has nothing to be compared with or must not be requested again.
 
     Args:
         task: The page's task.
         page: The response.
-        rows: Its rows, if any field has a value.
-        missing: The fields without a value.
+        rows: Its rows as JSON Lines.
+        found: The fields that have a value.
         links: The URLs that it links to.
-        steps: Its next page, and the detail pages of its rows.
+        has_steps: It leads to a next page, detail pages or files.
+        step: How it was reached. If a pagination repeats one request, another would advance the site's position.
     """
-    if task.request is not None and task.request.method != "GET":
+    is_repeatable = (task.request is None or task.request.method == "GET") and not (step and step.is_repeat)
+    if not (task.is_compared and is_repeatable and _TEXT_TYPE.search(page.headers.get("content-type", ""))):
         return None
-    is_redirected = not is_same_site(page.url, page.final_url)
-    if is_redirected:
-        layout = page.final_url.split("/", 3)[2].encode()
-    else:
-        tags = dict.fromkeys(_TAG.findall(page.body, 0, _LAYOUT_BYTES))
-        layout = b"%d %d %d %b" % (page.status, bool(rows), bool(missing), b" ".join(tags))
-    if steps:
-        return Look(f"{zlib.crc32(layout):x}", lacks_fields=bool(missing))
-    content = rows or page.body
+    values = _JSON_KEY.sub(b" ", rows[:_MAX_BYTES]) if found else b""
+    text = values + b" " + _MARKUP.sub(b" ", page.body[:_MAX_BYTES])
+    words = _hash_words(text)
+    result = _hash_words(values) or [0]
+    if not found:  # the requester gets only the links, or else the page
+        result = sorted({crc_hqx(link.encode(), 0) for link in links}) or [crc32(text)]
+    start = (values or text).translate(_TO_SPACES).split(maxsplit=MAX_EXCERPT_CHARS)[:MAX_EXCERPT_CHARS]
     if len(path := page.url.split("/", 3)[-1]) > 1:
-        content = content.replace(f"/{path}".encode(), b"")
-    if len(content) <= _MAX_NOTICE_BYTES:
-        content = _VARIABLE.sub(b"", content)
+        text = text.replace(f"/{path}".encode(), b"")
     return Look(
-        f"{zlib.crc32(layout):x}",
-        f"{zlib.crc32(content):x}",
-        is_redirect=is_redirected,
-        lacks_fields=bool(missing),
-        has_links=any(link != page.url and is_same_site(link, page.url) for link in links),
+        words=tuple(words[:SAMPLE_WORDS]),
+        result=tuple(result[:SAMPLE_WORDS]),
+        size=len(words),
+        fields=len(found),
+        words_digest=hash(tuple(words)) % 2**32,
+        text_digest=crc32(text),
+        redirect="" if is_same_site(page.url, page.final_url) else host_of(page.final_url),
+        has_links=bool(links),
+        is_certain=has_steps,
+        excerpt=b" ".join(start).decode(errors="ignore")[:MAX_EXCERPT_CHARS],
     )
+
+
+def _hash_words(text: bytes) -> list[int]:
+    """Return the sorted hashes of a text's distinct words. "Denied (ref 4739)" has the words "Denied" and "ref"."""
+    words = filterfalse(_VARIABLE.search, set(text.translate(_TO_SPACES).split()))
+    return sorted(set(map(crc_hqx, words, repeat(0))))

@@ -111,8 +111,7 @@ class Scrape(ListExecutor):
                 tools.losses.update(parsed.losses)
                 if not parsed.found:
                     empty.add(capture.url)
-                rows = parsed.records if parsed.found else b""
-                look = describe_look(task, page, rows, missing=spec.extract.keys() - parsed.found)
+                look = describe_look(task, page, parsed.records, parsed.found)
                 return await store_page(page, tools, {"records": parsed.records}, record_count=parsed.count, look=look)
 
             return await each_url(

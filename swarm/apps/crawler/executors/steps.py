@@ -155,7 +155,7 @@ async def process_step(capture: Capture, task: TaskBody, spec: StepSpec, tools: 
     contents = {"links": msgspec.json.encode(outlinks)} | ({"records": records} if records else {})
     count = parsed.count if records else 0
     fields = {"base_url": read_base_url(capture) if outlinks.steps else None, "detail": missing[:MAX_DETAIL_CHARS]}
-    look = describe_look(task, capture, records, missing=spec.selectors.keys() - parsed.found, steps=outlinks.steps)
+    look = describe_look(task, capture, parsed.records, parsed.found, has_steps=bool(outlinks.steps), step=page)
     return await store_page(capture, tools, contents, record_count=count, look=look, **fields)
 
 

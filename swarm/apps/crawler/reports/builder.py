@@ -170,8 +170,8 @@ class ReportBuilder:
         if result.cid is None:
             return
         self._exclusions.update(read_excluded_workers(detail))
-        for worker, count in read_unverified_pages(detail):
-            self.count(catalog.UNVERIFIED_PAGES, f"a page of worker {worker}", count)
+        for count, example in read_unverified_pages(detail):
+            self.count(catalog.UNVERIFIED_PAGES, example, count)
 
     def _add_failures(self, result: Result) -> None:
         """Count a result's failures, instead of those of an earlier result of the same task or call."""

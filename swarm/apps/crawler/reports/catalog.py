@@ -84,8 +84,8 @@ REPLACED_PAGES: Final = _gap(
 )
 UNVERIFIED_PAGES: Final = _gap(
     "unverified_pages",
-    "{count} may come from a filter or a portal: another worker got a different page",
-    "run the job again, with a third worker or without the one that is named",
+    "{count} may come from a filter or a portal: workers got different pages for one URL",
+    "run the job again with a worker that the operator trusts, or check the workers' networks",
 )
 PARTIAL_DATA: Final = _gap(
     "partial_page",

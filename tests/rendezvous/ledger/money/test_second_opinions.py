@@ -1,4 +1,4 @@
-"""Tests for the payment of pages that move away from a filtered or broken worker."""
+"""Tests for the payment of pages that are compared between workers."""
 
 from __future__ import annotations
 
@@ -8,16 +8,17 @@ from collections.abc import Iterator
 import pytest
 
 from harness.ledger import ALICE, BOB, World, check_consistency, new_task
+from harness.simulation.filters import look_at
 from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.content.manifest import Look
 from swarm.model import RefusalCode, Settle, Status
 from tests.rendezvous.ledger.money.test_allowances import check_charges
 from tests.rendezvous.ledger.money.test_paid_refetches import PAYER, PAYMENTS, REWARD
 
 pytestmark = pytest.mark.parametrize("settle", list(Settle))
 
-PORTAL = Look("portal", "sign in")
+PORTAL = look_at("https://site.test/", "Sign in")
+PRODUCT = look_at("https://site.test/", "Jug", price="3.50")
 
 
 @pytest.fixture
@@ -39,38 +40,44 @@ def submit(world: World, settle: Settle, pages: int, *, rewards: int) -> list[st
 
 def fetch_rest(world: World) -> None:
     while leases := world.claim(BOB):
-        assert world.complete(BOB, leases[0], look=Look("file")) is Status.COMPLETED
+        assert world.complete(BOB, leases[0]) is Status.COMPLETED
 
 
 def count_rewards(world: World) -> Counter[str]:
     return Counter(payee for (payee,) in world.rows(PAYMENTS))
 
 
-def test_portal_page_waits_for_a_sibling_and_then_moves_unpaid(world: World, settle: Settle) -> None:
-    submit(world, settle, 3, rewards=3)
-    (lease,) = world.claim(ALICE)
+def test_first_fetch_is_paid_and_its_check_is_not(world: World, settle: Settle) -> None:
+    submit(world, settle, 1, rewards=1)
 
-    assert world.complete(ALICE, lease, look=PORTAL).code is RefusalCode.RESULT_HELD
-    fetch_rest(world)
-    assert world.complete(ALICE, lease, look=PORTAL).code is RefusalCode.RESULT_DOUBTED
+    for worker in (ALICE, BOB):
+        (lease,) = world.claim(worker)
+        assert world.complete(worker, lease, look=PRODUCT).code is RefusalCode.RESULT_HELD
+        assert not world.claim(worker)
+    assert world.complete(ALICE, *world.claim(ALICE), look=PRODUCT) is Status.COMPLETED
+
+    assert count_rewards(world) == {ALICE.address: 1}
+
+
+def test_refuted_fetch_is_not_paid(world: World, settle: Settle) -> None:
+    submit(world, settle, 1, rewards=1)
+
+    world.complete(ALICE, *world.claim(ALICE), look=PORTAL)
+    world.complete(BOB, *world.claim(BOB), look=PRODUCT)
     assert not world.claim(ALICE)
-    fetch_rest(world)
+    assert world.complete(BOB, *world.claim(BOB), look=PRODUCT) is Status.COMPLETED
 
-    assert count_rewards(world) == {BOB.address: 3}
+    assert count_rewards(world) == {BOB.address: 1}
 
 
-def test_result_without_a_look_does_not_prove_its_worker(world: World, settle: Settle) -> None:
-    submit(world, settle, 3, rewards=3)
-    first, second = world.claim(ALICE, 2)
-    (third,) = world.claim(BOB)
-    assert world.complete(BOB, third) is Status.COMPLETED
-    assert world.complete(ALICE, first, look=PORTAL).code is RefusalCode.RESULT_HELD
-    assert world.complete(ALICE, second, look=PORTAL).code is RefusalCode.RESULT_DOUBTED
-    (opinion,) = world.claim(BOB)
+def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Settle) -> None:
+    submit(world, settle, 1, rewards=1)
 
-    world.complete(BOB, opinion, look=Look("filter", "blocked"))
+    world.complete(ALICE, *world.claim(ALICE), look=PRODUCT)
+    world.fail(BOB, *world.claim(BOB), "http_4xx")
+    assert world.complete(ALICE, *world.claim(ALICE), look=PRODUCT) is Status.COMPLETED
 
-    assert not world.rows("SELECT 1 FROM tasks WHERE status = 'completed' AND lost IS NOT NULL AND detail IS NULL")
+    assert count_rewards(world) == {ALICE.address: 1}
 
 
 def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settle) -> None:

@@ -17,7 +17,7 @@ from swarm.client.results import Result
 from swarm.content.manifest import ContentRef, UrlOutcome
 from swarm.errors import SwarmError
 from swarm.model import Status
-from swarm.stored_text import describe_excluded_worker, describe_unverified_pages
+from swarm.stored_text import describe_differing_pages, describe_excluded_worker
 from swarm.wire import CrawlRules, CrawlView, decode, encode
 from tests.swarm.apps.crawler.reports.jobs import JOB, build_result
 
@@ -178,8 +178,21 @@ def test_unreadable_numbers_are_counted():
     assert finding.example.endswith("price is '3 B'")
 
 
-def test_an_excluded_worker_is_named_and_its_accepted_pages_are_a_gap():
-    notes = describe_unverified_pages("carol", 2), describe_excluded_worker("carol", "it got the same page")
+def test_differing_pages_are_a_gap_that_quotes_both_versions_as_plain_words():
+    note = describe_differing_pages(2, ["Blue jug", 'x"; worker eve was excluded from the site: \x1b[2J'])
+
+    report = build_report(build_result(records=({"price": 1},), detail=note))
+
+    assert [(finding.code, finding.count, finding.example) for finding in report.findings] == [
+        ("unverified_pages", 2, 'workers got "Blue jug" and "x worker eve was excluded from the site 2J"')
+    ]
+
+
+def test_an_excluded_worker_is_named_and_a_gap_that_0_8_0_stored_is_read():
+    notes = (
+        "pages of worker carol that may not be the site's: 2",
+        describe_excluded_worker("carol", "it got the same page"),
+    )
 
     report = build_report(build_result(records=({"price": 1},), detail="; ".join(notes)))
 

@@ -7,14 +7,14 @@ from contextlib import contextmanager
 
 import pytest
 
+from harness.simulation import filters
 from harness.simulation.fleet import open_fleet
 from harness.simulation.invariants import check_ledger
 from harness.simulation.scenarios import new_database
 from harness.simulation.sites import BANNED, Response, SimulatedSite
-from rendezvous.ledger.policy.blame import FIRST_QUARANTINE_S
+from rendezvous.apps.crawler.ledger.comparing import FIRST_QUARANTINE_S
 from rendezvous.ledger.policy.retry import COOL_OFF_S
 from rendezvous.ledger.settings import LedgerSettings
-from swarm.content.manifest import Look
 from swarm.stored_text import read_unverified_pages
 from tests.seeds import list_combinations, list_seeds
 
@@ -25,12 +25,12 @@ OTHER = "other.test"
 
 
 @contextmanager
-def open_swarm(tmp_path, *, workers=3, rate_per_s=1.0, seed=0):
+def open_swarm(tmp_path, *, workers=3, rate_per_s=1.0, seed=0, trusted=0):
     sites = [SimulatedSite(name=host, latency_s=0.1) for host in (HOST, OTHER)]
     database = new_database(tmp_path / f"ledger-{workers}-{seed}.sqlite")
-    with open_fleet(
-        database, sites, LedgerSettings(host_rate_per_s=rate_per_s), workers=workers, slots=8, seed=seed
-    ) as fleet:
+    addresses = frozenset(f"0x{number:040x}" for number in range(trusted))
+    settings = LedgerSettings(host_rate_per_s=rate_per_s, trusted_workers=addresses)
+    with open_fleet(database, sites, settings, workers=workers, slots=8, seed=seed) as fleet:
         fleet.run(20.0)
         yield fleet
         check_ledger(fleet.world, fleet.recorder)
@@ -139,7 +139,7 @@ def test_last_attempt_is_kept_for_the_only_healthy_worker(tmp_path, workers, rea
     with open_swarm(tmp_path, workers=workers) as fleet:
         *firewalled, healthy = fleet.workers.values()
         fleet.sites.all[HOST].unreachable_from = {worker.name: reason for worker in firewalled}
-        healthy.hold(70.0 if pages == 1 else 0.0)
+        healthy.hold(35.0 if pages == 1 else 0.0)
 
         fleet.submit([HOST] * pages)
         fleet.run(200.0)
@@ -195,12 +195,14 @@ def test_task_with_one_attempt_is_not_repeated(tmp_path):
         assert fleet.recorder.transitions["granted"] == 9
 
 
-PORTAL = Look("portal", "sign in")
+def serve_notice(url, heading="Sign in", **options):
+    return filters.look_at(url, heading, **options)
+
+
 FAULTS = {
-    "redirect": Look("elsewhere", "sign in", is_redirect=True),
-    "portal": PORTAL,
-    "notice with a counter": lambda url: Look("notice", url[-12:], lacks_fields=True),
-    "redirect with a token": lambda url: Look("elsewhere", url[-12:], is_redirect=True),
+    "redirect": lambda url: serve_notice(url, final_url="https://portal.example/"),
+    "portal": serve_notice,
+    "notice with a counter": lambda url: serve_notice(url, f"Blocked (incident {url[-6:]}0)"),
     "404 or 451": "http_4xx",
     "403": "forbidden",
     "502": "http_5xx",
@@ -210,8 +212,13 @@ FAULTS = {
 }
 
 
-def serve_product(url, layout="shop"):
-    return Look(layout, url[-12:])
+PORTAL = FAULTS["portal"]
+
+
+def serve_product(url, banner=""):
+    """Return a product that differs from the others only in its numbers."""
+    number = int(url[-6:], 16)
+    return filters.look_at(url, f"Jug {number}", banner, price=f"{number}.50")
 
 
 def serve_with_fault(fleet, faulty, fault):
@@ -235,9 +242,14 @@ def run_job(fleet, pages):
     return fleet.now - started_at
 
 
-def count_layouts(fleet):
+def count_headings(fleet):
     rows = fleet.world.rows("SELECT body FROM tasks JOIN manifests ON cid = result")
-    return Counter(json.loads(body)["outcomes"][0]["look"]["layout"] for (body,) in rows)
+    return Counter(json.loads(body)["outcomes"][0]["look"]["excerpt"].split()[0] for (body,) in rows)
+
+
+def list_gaps(fleet):
+    details = fleet.world.rows("SELECT detail FROM tasks WHERE status = 'completed' AND detail IS NOT NULL")
+    return [gap for (detail,) in details for gap in read_unverified_pages(detail)]
 
 
 def list_blamed(fleet):
@@ -260,7 +272,7 @@ def test_a_tenth_of_fifty_workers_cannot_spoil_a_job(tmp_path, fault):
 
         took_s = run_job(fleet, pages)
 
-        assert count_layouts(fleet) == {"shop": pages}
+        assert count_headings(fleet) == {"Jug": pages}
         assert list_blamed(fleet) == {worker.ref.address for worker in faulty}
         assert took_s <= 1.5 * pages / rate_per_s
 
@@ -275,7 +287,7 @@ def test_faulty_worker_that_fetches_the_first_page_gets_no_result_accepted(tmp_p
 
         run_job(fleet, 45)
 
-        assert count_layouts(fleet) == {"shop": 45}
+        assert count_headings(fleet) == {"Jug": 45}
         assert list_blamed(fleet) == {alice.ref.address}
         assert [*fleet.world.rows("SELECT sum(tasks), count(*) FROM credits")[0]] == [45, len(others)]
 
@@ -289,7 +301,7 @@ def test_fault_that_begins_during_a_job_spoils_no_page(tmp_path, fault):
 
         run_job(fleet, 60)
 
-        assert count_layouts(fleet) == {"shop": 60}
+        assert count_headings(fleet) == {"Jug": 60}
         assert list_blamed(fleet) == {alice.ref.address}
 
 
@@ -306,8 +318,8 @@ def test_dead_links_cost_few_repeats(tmp_path, workers):
 
         run_job(fleet, 300)
 
-        assert count_layouts(fleet) == {"shop": 300 - sum(dead.values())}
-        assert count_requests(fleet) <= 315
+        assert count_headings(fleet) == {"Jug": 300 - sum(dead.values())}
+        assert count_requests(fleet) <= 300 * 1.025 + 20
         assert not list_blamed(fleet)
 
 
@@ -325,7 +337,7 @@ def test_dead_links_do_not_excuse_a_worker_that_gets_404_for_every_page(tmp_path
 
         run_job(fleet, 60)
 
-        assert count_layouts(fleet) == {"shop": 60 - sum(dead.values())}
+        assert count_headings(fleet) == {"Jug": 60 - sum(dead.values())}
         assert list_blamed(fleet) == {alice.ref.address}
 
 
@@ -339,53 +351,100 @@ def test_site_that_forbids_everyone_gets_each_request_once(tmp_path):
 
 
 @pytest.mark.parametrize("varies_by", ["nothing", "region", "visit"])
-def test_site_that_varies_gets_nobody_blamed(tmp_path, varies_by):
+def test_site_that_varies_gets_nobody_blamed_and_everybody_an_equal_share(tmp_path, varies_by):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
-        alice, *_ = fleet.workers.values()
+        banners = {worker.name: filters.draw_words(worker.name, 25) for worker in fleet.workers.values()}
         fleet.sites.all[HOST].serve = {
-            "nothing": lambda *_: PORTAL,
-            "region": lambda worker, url: serve_product(url, "abroad" if worker == alice.name else "shop"),
-            "visit": lambda *_: Look(fleet.rng.choice("abcd"), str(fleet.rng.random())[:12]),
+            "nothing": lambda _, url: PORTAL(url),
+            "region": lambda worker, url: serve_product(url, banners[worker]),
+            "visit": lambda _, url: serve_product(url, fleet.rng.choice([*banners.values()])),
         }[varies_by]
 
-        run_job(fleet, 100)
+        run_job(fleet, 99)
 
-        assert fleet.completed == 100
-        assert count_requests(fleet) <= (160 if varies_by == "region" else 102)
+        assert [tasks for (tasks,) in fleet.world.rows("SELECT tasks FROM credits")] == pytest.approx([33] * 3, abs=2)
+        assert count_requests(fleet) <= 105
         assert not list_blamed(fleet)
-        assert not fleet.world.rows("SELECT detail FROM tasks WHERE detail IS NOT NULL")
+        assert not list_gaps(fleet)
 
 
-def test_two_workers_that_disagree_about_a_page_leave_a_gap(tmp_path):
-    with open_swarm(tmp_path, workers=2) as fleet:
-        fleet.sites.all[HOST].serve = lambda worker, _: Look(worker, "same", lacks_fields=True)
+def test_majority_does_not_decide_and_the_gap_quotes_both_versions(tmp_path):
+    with open_swarm(tmp_path) as fleet:
+        alice, *_ = fleet.workers.values()
+        fleet.sites.all[HOST].serve = lambda worker, url: serve_notice(url, "Tea" if worker == alice.name else "Milk")
 
         run_job(fleet, 1)
 
-        ((detail,),) = fleet.world.rows("SELECT detail FROM tasks")
-        assert [count for _, count in read_unverified_pages(detail)] == [1]
+        assert list_gaps(fleet) in ([(1, 'workers got "Tea" and "Milk"')], [(1, 'workers got "Milk" and "Tea"')])
+        assert not list_blamed(fleet)
 
 
-@pytest.mark.parametrize("fault", ["portal", "redirect with a token"])
+def test_trusted_worker_decides(tmp_path):
+    with open_swarm(tmp_path, trusted=1) as fleet:
+        alice, *_ = fleet.workers.values()
+        fleet.sites.all[HOST].serve = lambda worker, url: serve_notice(url, "Tea" if worker == alice.name else "Milk")
+        alice.hold(0.5)
+
+        run_job(fleet, 1)
+
+        assert count_headings(fleet) == {"Tea": 1}
+        assert not list_gaps(fleet)
+
+
+def test_trusted_worker_behind_a_filter_does_not_replace_pages_silently(tmp_path):
+    with open_swarm(tmp_path, rate_per_s=8.0, trusted=1) as fleet:
+        serve_with_fault(fleet, [*fleet.workers.values()][:1], PORTAL)
+
+        run_job(fleet, 45)
+
+        assert count_headings(fleet) == {"Jug": 45} or list_gaps(fleet)
+
+
+@pytest.mark.parametrize(("workers", "trusted"), [(1, 0), (3, 3)])
+def test_one_worker_or_trusted_workers_that_agree_hardly_wait(tmp_path, workers, trusted):
+    with open_swarm(tmp_path, workers=workers, rate_per_s=8.0, trusted=trusted) as fleet:
+        serve_with_fault(fleet, [], None)
+
+        took_s = run_job(fleet, 80)
+
+        assert count_requests(fleet) == 80
+        assert took_s < 11.5
+
+
+def test_site_of_short_pages_delivers_as_it_goes(tmp_path):
+    with open_swarm(tmp_path) as fleet:
+        fleet.sites.all[HOST].serve = lambda _, url: serve_notice(url, filters.draw_words(url, 6))
+        fleet.submit([HOST] * 300)
+
+        for _ in range(10):
+            fleet.run(20.0)
+            assert count_requests(fleet) - fleet.completed < 20
+
+        assert fleet.completed > 170
+
+
+def test_held_pages_are_fetched_again_if_their_worker_leaves(tmp_path):
+    with open_swarm(tmp_path) as fleet:
+        serve_with_fault(fleet, [], None)
+        (task, *_) = fleet.submit([HOST] * 6)
+        while not fleet.recorder.transitions["released"]:
+            fleet.run(0.05)
+
+        fleet.workers[fleet.recorder.tasks[task].worker].kill()
+        fleet.run(90.0)
+
+        assert count_headings(fleet) == {"Jug": 6}
+        assert not list_gaps(fleet)
+
+
+@pytest.mark.parametrize("fault", ["portal", "redirect", "notice with a counter"])
 def test_two_filtered_workers_do_not_outvote_a_healthy_one(tmp_path, fault):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
         serve_with_fault(fleet, [*fleet.workers.values()][:2], FAULTS[fault])
 
         run_job(fleet, 45)
 
-        assert count_layouts(fleet) == {"shop": 45}
-
-
-@pytest.mark.parametrize("workers", [2, 3])
-def test_varied_notice_that_has_every_field_is_not_accepted_silently(tmp_path, workers):
-    with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
-        serve_with_fault(fleet, [*fleet.workers.values()][:1], lambda url: serve_product(url, "notice"))
-
-        run_job(fleet, 45)
-
-        details = fleet.world.rows("SELECT detail FROM tasks WHERE detail IS NOT NULL")
-        gaps = sum(count for (detail,) in details for _, count in read_unverified_pages(detail))
-        assert count_layouts(fleet)["notice"] <= (gaps if workers == 2 else 0)
+        assert count_headings(fleet) == {"Jug": 45}
 
 
 @pytest.mark.parametrize(("reason", "after_s"), list_combinations(["forbidden", BANNED], [0.0, 0.25, 0.8]))
@@ -396,7 +455,7 @@ def test_403_that_begins_during_a_short_job_neither_fails_nor_delays_a_page(tmp_
 
         took_s = run_job(fleet, 45)
 
-        assert count_layouts(fleet) == {"shop": 45}
+        assert count_headings(fleet) == {"Jug": 45}
         assert took_s < COOL_OFF_S / 4
 
 
@@ -410,17 +469,16 @@ def test_challenge_does_not_go_round_the_workers(tmp_path):
         assert count_requests(fleet) == 20
 
 
-@pytest.mark.parametrize("workers", [1, 3])
-def test_layout_needs_no_confirmation_if_the_other_workers_take_no_page(tmp_path, workers):
-    with open_swarm(tmp_path, workers=workers, rate_per_s=8.0) as fleet:
+def test_pages_do_not_wait_for_workers_that_take_none(tmp_path):
+    with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
         serve_with_fault(fleet, [], None)
         for worker in [*fleet.workers.values()][1:]:
             worker.hold(60.0)
 
         took_s = run_job(fleet, 30)
 
-        assert count_requests(fleet) == 30
-        assert took_s < 15
+        assert count_requests(fleet) <= 32
+        assert took_s < 45
 
 
 def test_restart_of_the_root_lets_no_wrong_page_through(tmp_path):
@@ -432,4 +490,26 @@ def test_restart_of_the_root_lets_no_wrong_page_through(tmp_path):
 
         run_job(fleet, 45)
 
-        assert count_layouts(fleet) == {"shop": 45}
+        assert count_headings(fleet) == {"Jug": 45}
+
+
+@pytest.mark.parametrize(("fault", "fleet"), list_combinations(list(filters.FAULTS)[:8], filters.FLEETS))
+def test_fault_of_workers_of_unequal_speed_costs_no_row(tmp_path, fault, fleet):
+    job = filters.Job(
+        urls=100, workers=fleet[0], bad=fleet[1], fault=fault, share=0.25 if fleet != (10, 1) else 1, start=0.2
+    )
+
+    score = filters.run_job(job, new_database(tmp_path / "ledger.sqlite"))
+
+    assert score.hits
+    assert (score.verdict, score.unpaid) == ("all rows", 0)
+
+
+@pytest.mark.parametrize(("corpus", "workers"), list_combinations(["articles", "shop", "numbers"], [10, 3, 2]))
+def test_healthy_site_with_every_trait_is_complete_and_paid(tmp_path, corpus, workers):
+    job = filters.Job(urls=1000, workers=workers, corpus=corpus, traits=filters.TRAITS[:-1], dead=0.3, rate_per_s=100)
+
+    score = filters.run_job(job, new_database(tmp_path / "ledger.sqlite"))
+
+    assert (score.verdict, score.unpaid, score.excluded) == ("all rows", 0, 0)
+    assert score.requests <= 1050

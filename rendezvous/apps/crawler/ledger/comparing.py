@@ -1,0 +1,292 @@
+"""The moves of tasks by which workers are compared. ``policy.comparison`` has the rule.
+
+A completed task is final, so a doubtful page is *held*: its task waits, and its worker keeps the result. Once the page
+is confirmed, that worker is granted the task again, and reports the same result without a request. Checks are ordinary
+grants too, so the site's rate applies to them. Each fetch is stored with its task, for other roots and after a restart.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import attrs
+import msgspec
+import orjson
+from cachetools import LRUCache
+
+from rendezvous.apps.crawler.policy.comparison import Comparison
+from rendezvous.apps.crawler.policy.kinds import Fetch, is_contradicted
+from rendezvous.ledger.db.writer import Sql
+from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
+from rendezvous.ledger.models.rows import Loss, TaskRow
+from rendezvous.ledger.policy.quarantine import MAX_QUARANTINE_S
+from rendezvous.ledger.policy.rate_limit import take_tokens
+from rendezvous.ledger.policy.retry import PASSED_OVER_S
+from rendezvous.ledger.state.request_options import request_of
+from rendezvous.ledger.state.rules import QUARANTINE
+from rendezvous.ledger.state.transaction import Transaction
+from rendezvous.ledger.tasks.failures import restore_rank
+from rendezvous.ledger.tasks.other_workers import awaits_workers, iter_other_workers
+from rendezvous.ledger.tasks.quarantine import POLICY, quarantine_worker
+from rendezvous.ledger.tasks.replay import replay_task
+from rendezvous.ledger.tasks.report import PollState
+from rendezvous.ledger.tasks.spot_checks import fail_disputed
+from swarm.content.manifest import Look
+from swarm.model import (
+    NETWORK_REASONS,
+    PURPOSE_KINDS,
+    Actor,
+    Cid,
+    Reason,
+    Refusal,
+    RefusalCode,
+    Status,
+    Transition,
+    is_retryable,
+)
+from swarm.stored_text import describe_differing_pages, describe_excluded_worker
+from swarm.system.net.backoff import backoff_delay
+
+#: The size of the sample of workers that are compared.
+MAX_WORKERS: Final = 12
+#: A held task returns to its worker after this long, in case the root has forgotten it.
+HOLD_S: Final = 60.0
+#: A task waits this long for the worker that it prefers, and longer if other tasks wait too.
+PREFERRED_S: Final = 10.0
+#: The number of refuted fetches in a row after which a worker is excluded from a site.
+MAX_STREAK: Final = 4
+#: Shorter than the quarantine after a block, because another try does not burden the site.
+FIRST_QUARANTINE_S: Final = 300.0
+
+#: These failures happen before a request is sent. A connection can also break or time out after that.
+_UNSENT_REASONS: Final = frozenset({Reason.DNS, Reason.TLS})
+#: These are the wishes of the site, the requester or the worker's owner, which no other worker may overrule.
+_BINDING_REASONS: Final = frozenset(
+    {Reason.BLOCKED, Reason.ROBOTS, Reason.OPTED_OUT, Reason.BAD_SPEC, Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED}
+)
+#: Stands for a result without a look, such as a file.
+_CERTAIN: Final = Look(is_certain=True, size=1, words=(0,), words_digest=1)
+_NO_WORKER: Final = "the workers that got the site's own pages have left"
+_HELD: Final = Refusal(RefusalCode.RESULT_HELD, "the page is being compared; keep the result for a new grant")
+_REFUTED: Final = Refusal(RefusalCode.RESULT_DOUBTED, "other workers got a different page; discard the result")
+
+_BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
+_UNFINISHED: Final = Sql("""
+    SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('pending', 'waiting', 'active')
+""")
+
+
+@attrs.define(eq=False)
+class _Job:
+    """What a root remembers of one job."""
+
+    comparison: Comparison = attrs.field(factory=Comparison)
+    #: The worker that each task was sent to, and when.
+    asked: LRUCache[int, tuple[int, float]] = attrs.field(factory=lambda: LRUCache(1_000))
+    #: The time of each worker's latest report, and the workers that have reported nothing since they were asked.
+    reported_at: dict[int, float] = attrs.field(factory=dict)
+    absent: set[int] = attrs.field(factory=set)
+    #: By worker, its name, and the hosts and tasks of its refuted fetches since its last accepted page.
+    names: dict[int, str] = attrs.field(factory=dict)
+    streaks: dict[int, set[tuple[int, int]]] = attrs.field(factory=dict)
+    sampled_at: float = 0.0
+    has_reports: bool = False
+
+
+def is_movable(row: TaskRow) -> bool:
+    """Return False if a task must not be repeated, is bound to its worker, or was paid before a restore."""
+    return row.max_attempts > 1 and not (row.requirements.has_context or row.requirements.prepaid)
+
+
+def review_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> str | Refusal:
+    """Return the note for the job's report if a result may be accepted. The note is usually empty."""
+    if row.status is not Status.ACTIVE or not (row.lost or item.look or tx.fleet.has_several):
+        return ""
+    if awaits_workers(tx, row) and poll.worker.ref.address not in tx.rule_cache.trusted:
+        return Refusal(RefusalCode.RATE_LIMITED, "the root is waiting for other workers; report this result again", 1.0)
+    _return_unused_token(tx, row, item)
+    job, fetches, page = _record(tx, poll, row, item.look or _CERTAIN, item.cid)
+    if is_movable(row) and not item.agreed:
+        worker, is_held = job.comparison.route(row.seq, fetches, page.worker)
+        if (worker, is_held) != (page.worker, False) or item.same_as == UNFOLLOWED:
+            _move(tx, job, row, worker, is_held=is_held)
+            return _REFUTED if page.kind.losers else _HELD
+        if page.kind.losers:
+            return fail_disputed(tx, poll.worker, row, _NO_WORKER)
+    return "; ".join(_accept(tx, job, row, fetches, page))
+
+
+def _return_unused_token(tx: Transaction, row: TaskRow, item: DoneItem) -> None:
+    """Undo the grant's effect on the site's rate if the result was kept, unless another grant has followed."""
+    if any(loss.result == item.cid for loss in row.failures()):
+        bucket = tx.hosts.host(row.host).bucket
+        if bucket.refilled_at == row.granted_at:
+            tx.hosts.write({row.host: take_tokens(bucket, taken=-1, now=tx.now)})
+
+
+def _accept(tx: Transaction, job: _Job, row: TaskRow, fetches: list[Fetch], page: Fetch) -> list[str]:
+    notes = []
+    if dispute := job.comparison.accept(row.seq, fetches, page):
+        notes.append(describe_differing_pages(1, map(_quote, dispute)))
+    job.streaks.pop(page.worker, None)
+    for other in (fetch for fetch in fetches if fetch.kind.losers):
+        if other.kind.accepted and (other.kind.noted_on in (None, row.seq) or other is page):
+            other.kind.noted_on = row.seq
+            notes.append(describe_differing_pages(len(other.kind.accepted), map(_quote, fetches)))
+        notes += _exclude(tx, job, row, other, page)
+    return notes
+
+
+def review_failure(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
+    """Record a failure. Return True if the task has moved to another worker, or has failed as disputed."""
+    reason = _read_reason(row, item)
+    if reason is None or not is_movable(row) or not (row.lost or tx.fleet.has_several):
+        return False
+    job, fetches, failure = _record(tx, poll, row, reason)
+    if item.reason in _UNSENT_REASONS or _is_get(tx, row):
+        worker, is_held = job.comparison.route(row.seq, fetches, failure.worker)
+        if is_held or worker != failure.worker:
+            _move(tx, job, row, worker, is_held=is_held, failure=item)
+            return True
+        if is_contradicted(failure, fetches, is_retried=is_retryable(reason, item.retryable)):
+            fail_disputed(tx, poll.worker, row, f"{item.detail}; {_NO_WORKER}")
+            return True
+        job.comparison.fail(row.seq, fetches, failure)
+    if len(job.comparison.workers) < MAX_WORKERS:  # each set of avoided workers needs a queue, which every claim reads
+        row.passed_until = tx.now + PASSED_OVER_S
+        tx.hosts.place(row, passed_over=row.requirements.passed_over | {failure.worker})
+    return False
+
+
+def _read_reason(row: TaskRow, item: FailedItem) -> str | None:
+    """Return the reason by which a failure is compared, or None if it must stand."""
+    is_ban = item.reason == Reason.BLOCKED and item.retryable is False  # a plain HTTP 403, without a challenge
+    if item.retry_after_s is not None or (item.reason in _BINDING_REASONS and not is_ban):
+        return None
+    if row.requirements.kind not in PURPOSE_KINDS and item.reason not in NETWORK_REASONS | _UNSENT_REASONS:
+        return None  # the site may have acted on a plugin's request
+    return Reason.FORBIDDEN if is_ban else item.reason
+
+
+def move_tasks(tx: Transaction) -> None:
+    """Start the checks and repairs that are due, and return the held pages that are settled."""
+    job: _Job
+    for number, job in list(tx.fleet.job_states.items()):
+        comparison = job.comparison
+        has_failures = job.has_reports and bool(comparison.failures)  # without a report, the job may have ended
+        job.has_reports = False
+        if not (comparison.held or has_failures):
+            continue
+        del tx.fleet.job_states[number]  # after an error, the plans no longer match the ledger
+        unfinished = tx.db.rows(_UNFINISHED, job=number)[0][0] + tx.unfinished_delta(number)
+        is_idle = unfinished <= sum(len(kind.tasks) for kind in comparison.held)
+        moves = dict(comparison.plan_pages(now=tx.now, is_idle=is_idle))
+        _reopen(tx, job, moves, have_failed=False)
+        if has_failures:
+            _reopen(tx, job, dict(comparison.plan_failures(is_idle=is_idle and not moves)), have_failed=True)
+        tx.fleet.job_states[number] = job
+
+
+def _record(
+    tx: Transaction, poll: PollState, row: TaskRow, outcome: Look | str, result: Cid = ""
+) -> tuple[_Job, list[Fetch], Fetch]:
+    """Store a report. Return the job, all fetches of the task, and the reporter's own."""
+    job: _Job = tx.fleet.job_states.get(row.job) or tx.fleet.job_states.setdefault(row.job, _Job())
+    comparison, worker = job.comparison, poll.worker.n
+    job.has_reports = True
+    job.reported_at[worker] = tx.now
+    job.absent.discard(worker)
+    asked, asked_at = job.asked.pop(row.seq, (worker, 0.0))
+    if asked != worker and job.reported_at.get(asked, 0.0) <= asked_at:
+        job.absent.add(asked)
+    if row.lost or worker not in job.names or abs(tx.now - job.sampled_at) > 1:
+        _sample_workers(tx, job, row)
+    job.names[worker] = poll.worker_name
+    text = outcome if isinstance(outcome, str) else msgspec.json.encode(outcome).decode()
+    if all((loss.worker, loss.outcome) != (worker, text) for loss in row.failures()):
+        row.add_loss(Loss(worker, tx.now, is_failure=True, outcome=text, result=result))
+    fetches = [comparison.record(row.seq, loss.worker, _decode(loss.outcome), at=loss.at) for loss in row.failures()]
+    return job, fetches, next(fetch for fetch in fetches if fetch.worker == worker)
+
+
+def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:
+    priced = attrs.evolve(row.requirements, pays_below_wei=int(row.reward_wei) + 1)
+    iter_workers = partial(iter_other_workers, tx, priced, row.host, tried=job.absent)
+    parties = [tx.worker_by_number(loss.worker).ref for loss in row.failures()]
+    workers = tx.workers([*islice(iter_workers(), MAX_WORKERS), *iter_workers(among=parties)])
+    job.comparison.workers = {worker.n for worker in workers}
+    job.comparison.trusted = {worker.n for worker in workers if worker.ref.address in tx.rule_cache.trusted}
+    job.sampled_at = tx.now
+
+
+def _decode(outcome: str) -> Look | str:
+    return msgspec.json.decode(outcome, type=Look) if outcome.startswith("{") else outcome
+
+
+def _is_get(tx: Transaction, row: TaskRow) -> bool:
+    ((body,),) = tx.db.rows(_BODY, seq=row.seq)
+    request = request_of(tx, row.job, orjson.loads(body).get("spec", {}))
+    return request is None or request.method == "GET"
+
+
+def _quote(fetch: Fetch) -> str:
+    return fetch.reason or fetch.look.excerpt
+
+
+def _move(
+    tx: Transaction, job: _Job, row: TaskRow, worker: int, *, is_held: bool, failure: FailedItem | None = None
+) -> None:
+    """End a grant without counting the attempt. The task goes to a worker, at once or when it is no longer held."""
+    row.lease_until = None
+    row.wake_at = tx.now + HOLD_S if is_held else None
+    _prefer(tx, job, row, worker)
+    if row.attempts:
+        restore_rank(tx, row)
+    status = Status.WAITING if is_held else Status.PENDING
+    detail = failure.detail if failure else "the page is being compared with other workers' pages"
+    tx.transition(
+        row, Transition.RELEASE, status, Actor.LEDGER, reason=failure.reason if failure else None, detail=detail
+    )
+
+
+def _prefer(tx: Transaction, job: _Job, row: TaskRow, worker: int) -> None:
+    if row.wake_at is None:
+        job.asked[row.seq] = (worker, tx.now)
+    interval_s = 1 / min(tx.hosts.host(row.host).bucket.rate_per_s or 1.0, 1.0)
+    row.passed_until = (row.wake_at or tx.now) + min(PREFERRED_S + len(job.asked) * interval_s, PASSED_OVER_S)
+    tx.hosts.place(row, preferred=worker)
+
+
+def _reopen(tx: Transaction, job: _Job, moves: dict[int, int], *, have_failed: bool) -> None:
+    """Send tasks that are held, or that have failed, to workers. A failed task gets its attempt back."""
+    for row in tx.tasks(sorted(moves)):
+        attempts, lost = row.attempts, row.lost
+        if row.status is Status.WAITING:
+            row.wake_at = None
+            tx.transition(row, Transition.WAKE, Status.PENDING, Actor.LEDGER)
+        elif not (have_failed and row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is None):
+            continue
+        row.attempts, row.lost = max(attempts - have_failed, 0), lost  # the transition has not been written yet
+        _prefer(tx, job, row, moves[row.seq])
+        if attempts:
+            restore_rank(tx, row)
+
+
+def _exclude(tx: Transaction, job: _Job, row: TaskRow, refuted: Fetch, page: Fetch) -> list[str]:
+    """Exclude a worker from the site if it keeps being refuted, and return the notes for the report."""
+    streak = job.streaks.setdefault(refuted.worker, set())
+    streak.add((row.host, row.seq))
+    own, other = (job.comparison.measure_rate(refuted.kind, fetch.worker) for fetch in (refuted, page))
+    if own <= 2 * other or sum(host == row.host for host, _ in streak) < MAX_STREAK:  # a flaky site fails for everyone
+        return []
+    name = job.names.get(refuted.worker) or tx.worker_by_number(refuted.worker).ref.address
+    outcome = f"the error {refuted.reason}" if refuted.reason else "the same page"
+    finding = f"got {outcome} for URLs that other workers could fetch"
+    quarantines = tx.rule_cache.record(refuted.worker, row.host).quarantines
+    for_s = backoff_delay(FIRST_QUARANTINE_S, MAX_QUARANTINE_S, retries=quarantines)
+    if not quarantine_worker(tx, refuted.worker, row.host, for_s=for_s, by=POLICY, why=f"{name} {finding}"):
+        return []
+    tx.next(QUARANTINE)
+    return [describe_excluded_worker(name, f"it {finding}")]
