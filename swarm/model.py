@@ -201,7 +201,8 @@ class Reason(enum.StrEnum):
     #: The result was rejected: its rows are not on the page that the worker stored, or it is not a valid result of a
     #: function call.
     REFUTED = "refuted"
-    #: Workers returned different results for a spot-checked page or function call, and there was no majority.
+    #: Workers returned different results for a spot-checked page or function call, and there was no majority. Or
+    #: only workers that are known to get wrong pages were left to fetch a page.
     DISPUTED = "disputed"
     #: An operator marked the task as failed.
     BY_HAND = "by_hand"
@@ -358,9 +359,9 @@ class RefusalCode(enum.StrEnum):
     RESULT_MISMATCH = "result_mismatch"
     #: The result failed a spot check: its rows are not on the page that the worker stored.
     RESULT_REFUTED = "result_refuted"
-    #: The page waits to be compared with other workers' pages. Keep the result and retry shortly.
+    #: The page is being compared with other workers' pages, and the lease has ended. Keep the result for a new grant.
     RESULT_HELD = "result_held"
-    #: The page is unlike the site's others, so another worker fetches it. The result is discarded.
+    #: Other workers got a different page, so one of them fetches it. The result is discarded.
     RESULT_DOUBTED = "result_doubted"
 
     # Grants denied by policy

@@ -37,6 +37,7 @@ SHORT_FORMS = {
     "proxies": ("local-crawl", ["netns", "proxy", "superuser"]),
     "simulate_chain": ("1 --jobs 1", []),
     "simulate_fields": ("--seeds 1", []),
+    "simulate_filters": ("--runs 4", []),
     "simulate_liars": ("--seeds 1", []),
     "soak": ("--minutes 0.1 --rate 10 --workers 1 --allow-growth", []),
     "stalls": (f"root-killed --limit {TEST_TIMEOUT_S}", ["browser", "netns"]),

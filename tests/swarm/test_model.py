@@ -41,7 +41,7 @@ LIFE_CYCLE: dict[Status | None, dict[Transition, set[Status]]] = {
     ACTIVE: {
         Transition.RENEW: {ACTIVE},
         Transition.COMPLETE: {COMPLETED},
-        Transition.RELEASE: {PENDING},
+        Transition.RELEASE: {PENDING, WAITING},
         Transition.EXPIRE_LEASE: {PENDING, FAILED},
         Transition.QUARANTINE: {PENDING},
         Transition.RETRY: {WAITING},

@@ -64,9 +64,9 @@ class LiveWorkers:
         self.other_work: tuple[float, Sequence[tuple[int, Requirements]]] | None = None
 
     @property
-    def has_several(self) -> bool:
-        """True if more than one worker has polled recently."""
-        return len(self._last_polls) > 1
+    def size(self) -> int:
+        """The number of workers that have polled recently."""
+        return len(self._last_polls)
 
     def record_poll(self, worker: WorkerRef, facts: WorkerFacts, *, now: float) -> None:
         self._last_polls[worker] = (facts, now)

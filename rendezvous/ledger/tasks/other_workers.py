@@ -23,7 +23,7 @@ def awaits_workers(tx: Transaction, row: TaskRow) -> bool:
     """Return whether the root has just restarted during a task's job, and only one of its workers is back."""
     started_at = (tx.fleet.reconnect_by or 0.0) - REARM_S
     is_recent = max(row.created_at, tx.now - RECONNECT_S) < started_at
-    return is_recent and not tx.fleet.has_several and tx.counter("worker") > 1
+    return is_recent and tx.fleet.size == 1 and tx.counter("worker") > 1
 
 
 def iter_other_workers(

@@ -347,7 +347,7 @@ def _save_receipt(tx: Transaction, row: TaskRow, worker: WorkerRow, item: DoneIt
 def _handle_failure(
     tx: Transaction, poll: PollState, row: TaskRow | None, item: FailedItem, judges: Judges
 ) -> tuple[Status | Refusal, bool]:
-    """Return the response to a failure report, and whether it was recorded as a new failed attempt."""
+    """Return the response to a failure report, and whether it is a new failure."""
     worker = poll.worker
     if row is None:
         return not_found(item.task), False
@@ -362,7 +362,7 @@ def _handle_failure(
         if hand_over(tx, row, worker.n, detail=detail, is_declined=item.reason == Reason.WORKER_DECLINED):
             return row.status, False
     if judges[row.requirements.rules].review_failure(tx, poll, row, item):
-        return row.status, item.reason == Reason.BLOCKED  # a banned worker still cools off
+        return row.status, True  # a block or a rate limit still counts
     _record_statistics(tx, row, poll, done=False)
     row.ran_s = item.ran_s or None
     is_rate_limit = item.retry_after_s is not None

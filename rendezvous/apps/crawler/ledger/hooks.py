@@ -76,7 +76,7 @@ class CrawlerHooks(LedgerHooks):
         if COLUMNS_KEY in task.meta:
             _, meta = columns_of(task.meta)
             task = replace(task, meta=meta)
-        if task.urls and (tx.fleet.has_several or row.lost or awaits_workers(tx, row)):
+        if task.urls and (tx.fleet.size > 1 or row.lost or awaits_workers(tx, row)):
             task = replace(task, is_compared=True)
         return cookies.attach_secrets(tx, row, task)
 
@@ -89,7 +89,7 @@ class CrawlerHooks(LedgerHooks):
 
     def before_commit(self, tx: Transaction) -> None:
         if tx.fleet.job_states:
-            from rendezvous.apps.crawler.ledger.comparing import move_tasks
+            from rendezvous.apps.crawler.ledger.second_fetches import move_tasks
 
             move_tasks(tx)
         if any(event.kind == CRAWL_KIND for event in tx.events):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from rendezvous.apps.crawler.ledger import comparing
+from rendezvous.apps.crawler.ledger import second_fetches
 from rendezvous.ledger.hooks import Judge
 from rendezvous.ledger.models.ops import DoneItem, FailedItem
 from rendezvous.ledger.models.rows import TaskRow
@@ -32,7 +32,7 @@ class PageJudge(Judge):
             return fail_disputed(tx, worker, row, item.disputed)
         if is_held:
             return hold_for_confirmation(tx, worker, row, item)
-        note = comparing.review_page(tx, poll, row, item)
+        note = second_fetches.review_page(tx, poll, row, item)
         if isinstance(note, Refusal):
             return note
         reason, detail = _describe_completion(row, item)
@@ -41,7 +41,7 @@ class PageJudge(Judge):
         return replace(item, reason=reason, detail=detail)
 
     def review_failure(self, tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
-        return comparing.review_failure(tx, poll, row, item)
+        return second_fetches.review_failure(tx, poll, row, item)
 
 
 def _describe_completion(row: TaskRow, item: DoneItem) -> tuple[str | None, str | None]:

@@ -13,12 +13,12 @@ from typing import Any, Final
 import msgspec
 import orjson
 
-from rendezvous.apps.crawler.ledger.comparing import is_movable
 from rendezvous.apps.crawler.ledger.frontier.batch import Batch, load_rules
 from rendezvous.apps.crawler.ledger.frontier.guards import Trail
 from rendezvous.apps.crawler.ledger.frontier.pages import Page, read_origins
 from rendezvous.apps.crawler.ledger.frontier.queue import BATCH_SIZE, Frontier, Link
 from rendezvous.apps.crawler.ledger.frontier.visit import Visit
+from rendezvous.apps.crawler.ledger.second_fetches import is_movable
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import UNFOLLOWED, ChangeRules
 from rendezvous.ledger.models.rows import TaskRow

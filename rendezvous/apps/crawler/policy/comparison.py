@@ -2,7 +2,7 @@
 
 The only evidence is another worker's fetch of the same URL. A filter reaches only the workers behind it, so a kind of
 page that every worker has had is the site's. Other pages are held if they may be notices, and the workers that have not
-had their kind check them. A failure is not final, so it is recorded first and checked later. Once a kind is refuted,
+had their kind check them. Workers that fail less often try a sample of the failed URLs. Once a kind is refuted,
 its URLs go to other workers.
 
 A transaction may be repeated, so recording a report twice must do no harm.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Set
-from itertools import combinations, islice
+from itertools import combinations
 from typing import Final
 
 from cachetools import LRUCache
@@ -40,11 +40,13 @@ MAX_CHECKS: Final = 3
 CHECK_TIMEOUT_S: Final = 60.0
 #: A worker's first pages may all differ, although they are notices that name a category.
 MIN_FETCHES: Final = 8
+#: Failures use the reserve only among a job's last tasks, when the workers' rates are best known.
+LAST_TASKS: Final = 50
 MAX_SAMPLES: Final = 20
-#: The limits on holding the pages of one kind, and on remembering the tasks of one.
+#: The limits on the held and the accepted tasks of one kind.
 MAX_HELD: Final = 1_000
 MAX_HELD_S: Final = 300.0
-MAX_TASKS: Final = 10_000
+MAX_ACCEPTED: Final = 10_000
 
 
 class Comparison:
@@ -53,23 +55,25 @@ class Comparison:
     Attributes:
         workers: a sample of the workers that can fetch the job's pages.
         trusted: those of them that the operator trusts.
+        unfinished: the number of the job's unfinished tasks.
         held: the kinds that have held tasks.
         failures: the kinds of failures, by reason.
+        repairs: the refuted reasons whose failed tasks must be tried again, each with the last task that has been.
     """
 
     def __init__(self) -> None:
         self.workers: Set[int] = frozenset()
         self.trusted: Set[int] = frozenset()
+        self.unfinished = 0
         self.held: dict[Kind, None] = {}
+        self.repairs: dict[str, int] = {}
         self.failures: defaultdict[str, Kind] = defaultdict(lambda: Kind(Look()))
         #: By task, two versions of its page that nothing has decided between.
         self._disputes: dict[int, tuple[Fetch, Fetch]] = {}
         self._kinds: LRUCache[tuple[int, str, bool], Kind] = LRUCache(256)
         self._recent: LRUCache[Kind, None] = LRUCache(8)
-        self._recorded: LRUCache[tuple[int, int, float], None] = LRUCache(2 * MAX_HELD)
+        self._recorded: LRUCache[tuple[int, int, Kind], None] = LRUCache(2 * MAX_HELD)
         self._released: LRUCache[int, None] = LRUCache(2 * MAX_HELD)
-        self._filtered: set[int] = set()
-        self._to_repair: dict[int, Kind] = {}
         self._fetches: Counter[int] = Counter()
         self._pages: Counter[int] = Counter()
         self._total = 0
@@ -93,8 +97,8 @@ class Comparison:
             self._checked = None
         if len(kind.samples) < MAX_SAMPLES:
             kind.samples[task] = fetch.look
-        if (task, worker, at) not in self._recorded:
-            self._recorded[task, worker, at] = None
+        if (task, worker, kind) not in self._recorded:
+            self._recorded[task, worker, kind] = None
             self._total += 1
             self._fetches[worker] += 1
             kind.counts[worker] += 1
@@ -114,7 +118,7 @@ class Comparison:
     @property
     def _panel(self) -> Set[int]:
         """The workers that must all have had a kind of page."""
-        return self.trusted or self.workers - self._filtered
+        return self.trusted or self.workers
 
     def _is_common(self, kind: Kind) -> bool:
         return self._panel <= kind.workers
@@ -138,7 +142,40 @@ class Comparison:
             doubtful.tasks[task] = fetches
             self.held[doubtful] = None
             return best.worker, True
-        return self._choose_repairer(best, fetches) or best.worker, False
+        if best.rank == FAILURE and best.worker == reporter:
+            return self._choose_failure_check(best, fetches) or best.worker, False
+        return self.choose_repairer(best, fetches) or best.worker, False
+
+    def _choose_failure_check(self, failure: Fetch, fetches: list[Fetch]) -> int | None:
+        """Choose a worker that has a failure less often, if it should try the task.
+
+        Each worker that has never had the failure tries a few times. After that, if one worker gets 404 for half
+        of its URLs and another for a tenth, the second tries some of the first's.
+        """
+        kind = failure.kind
+        untried = self.workers - {fetch.worker for fetch in fetches}
+        able = [worker for worker in untried if self._pages[worker] or not self._fetches[worker]]
+        checker = min(able, key=lambda worker: (worker in kind.workers, self.measure_rate(kind, worker)), default=None)
+        if checker is None:
+            return None
+        if (
+            checker not in kind.workers
+            and kind.checks[checker] < MAX_CHECKS
+            and self._checks <= self._total - self._checks + 1
+        ):
+            return self._count_check(kind, checker)
+        is_uneven = self.measure_rate(kind, failure.worker) > self.measure_rate(kind, checker)
+        is_ending = self.unfinished <= LAST_TASKS
+        is_first = len(fetches) == 1
+        is_promising = (is_uneven or is_first) if is_ending else (is_uneven and is_first)
+        if is_promising and self._can_afford_check(with_reserve=is_ending):
+            return self._count_check(kind, checker)
+        return None
+
+    def _count_check(self, kind: Kind, worker: int) -> int:
+        kind.checks[worker] += 1
+        self._checks += 1
+        return worker
 
     def _compare(self, task: int, fetches: list[Fetch]) -> Kind | None:
         """Record which fetches of a task agree. Return the kind under which the task should be held, if any."""
@@ -159,19 +196,19 @@ class Comparison:
                 self._disputes.setdefault(task, (doubtful, other))
         return doubtful.kind
 
-    def _choose_repairer(self, best: Fetch, fetches: list[Fetch]) -> int | None:
+    def choose_repairer(self, best: Fetch, fetches: list[Fetch]) -> int | None:
         """Choose the worker that should try a task, if its best fetch is of a refuted kind."""
         kind, tried = best.kind, {fetch.worker for fetch in fetches}
         is_confirmed = len(tried) > 1 and not tried.isdisjoint(kind.witnesses - kind.losers)
         is_dead_link = best.reason and is_confirmed and self.workers <= kind.workers
-        if is_dead_link or not kind.losers:
+        if is_dead_link or not kind.is_refuted:
             return None
         untried = self.workers - tried - kind.losers
         return min(untried, key=lambda worker: (worker not in kind.witnesses, kind.counts[worker]), default=None)
 
     def _is_doubtful(self, kind: Kind) -> bool:
         """Return whether a kind of page is worth holding and checking."""
-        if kind.losers or kind.is_overdue or kind.look.is_certain or self._is_common(kind):
+        if kind.is_refuted or kind.is_undecided or kind.look.is_certain or self._is_common(kind):
             return False
         if kind.look.size < self._short_words or self._list_disputes(kind):
             return True
@@ -213,19 +250,10 @@ class Comparison:
         return other.rank != PAGE
 
     def _refute(self, page: Fetch, other: Fetch) -> None:
-        if not other.reason:
-            self._filtered.add(other.worker)
-        elif other.worker not in other.kind.losers:
-            self._to_repair.update(dict.fromkeys(other.kind.tasks, other.kind))
+        if other.reason and other.worker not in other.kind.losers:
+            self.repairs[other.reason] = 0
         other.kind.witnesses.add(page.worker)
         other.kind.losers.add(other.worker)
-
-    def fail(self, task: int, fetches: list[Fetch], failure: Fetch) -> None:
-        """Remember a task that has failed, for checks and repairs."""
-        tasks = failure.kind.tasks
-        tasks[task] = fetches
-        if len(tasks) > MAX_TASKS:
-            del tasks[next(iter(tasks))]
 
     def accept(self, task: int, fetches: list[Fetch], page: Fetch) -> tuple[Fetch, Fetch] | None:
         """Record that a page is final. Return the dispute about it, or about its kind, if one is open."""
@@ -235,12 +263,12 @@ class Comparison:
         for other in fetches:
             if other.rank != PAGE and page.rank == PAGE and task not in self._disputes:
                 self._refute(page, other)
-        if len(kind.accepted) < MAX_TASKS:
+        if len(kind.accepted) < MAX_ACCEPTED:
             kind.accepted.add(task)
         disputed = [task] if task in self._disputes or is_common else self._list_disputes(kind)
         return self._disputes.get(disputed[0]) if disputed else None
 
-    def plan_pages(self, *, now: float, is_idle: bool) -> Iterator[tuple[int, int]]:
+    def plan(self, *, now: float, is_idle: bool) -> Iterator[tuple[int, int]]:
         """Yield the held tasks that should move, with their next workers. An idle job has no other work."""
         for task in list(self._disputes):
             self._decide(task, is_final=False)
@@ -249,9 +277,11 @@ class Comparison:
             yield check
         for kind in list(self.held):
             first = next(iter(kind.tasks.values()), None)
-            kind.is_overdue |= len(kind.tasks) >= MAX_HELD or (first is not None and now - first[0].at > MAX_HELD_S)
-            is_pending = kind is self._checked or self._list_disputes(kind) or any(self._iter_checks(kind))
-            if not (is_pending and self._is_doubtful(kind)) or (is_idle and check is None):
+            is_overdue = len(kind.tasks) >= MAX_HELD or (first is not None and now - first[0].at > MAX_HELD_S)
+            is_disputed = bool(self._list_disputes(kind))
+            kind.is_undecided |= is_overdue and is_disputed
+            is_pending = is_disputed or kind is self._checked or any(self._iter_checks(kind))
+            if is_overdue or not (is_pending and self._is_doubtful(kind)) or (is_idle and check is None):
                 yield from self._release(kind)
 
     def _release(self, kind: Kind) -> Iterator[tuple[int, int]]:
@@ -260,7 +290,7 @@ class Comparison:
         del self.held[kind]
         tasks, kind.tasks = kind.tasks, {}
         for task, fetches in tasks.items():
-            if not kind.losers:
+            if not kind.is_refuted:
                 self._released[task] = None
             worker, is_held = self.route(task, fetches)
             if not is_held:
@@ -283,41 +313,7 @@ class Comparison:
             if is_due and self._is_doubtful(kind) and (check := next(self._iter_checks(kind), None)):
                 task, worker = check
                 del kind.tasks[task]
-                kind.checks[worker] += 1
-                self._checks += 1
                 self._checked = kind
                 self._check = (task, now)
-                return check
+                return task, self._count_check(kind, worker)
         return None
-
-    def plan_failures(self, *, is_idle: bool) -> Iterator[tuple[int, int]]:
-        """Yield the failed tasks that another worker should try: those of refuted kinds, and then a check."""
-        for _ in range(min(len(self._to_repair), MAX_HELD)):
-            task, kind = self._to_repair.popitem()
-            fetches = kind.tasks.get(task, [])
-            failure = next((fetch for fetch in fetches if fetch.kind is kind), None)
-            if failure is not None and (worker := self._choose_repairer(failure, fetches)) is not None:
-                del kind.tasks[task]
-                yield task, worker
-        checks = [check for kind in self.failures.values() for check in self._iter_failure_checks(kind, is_idle)]
-        if checks:
-            _, task, worker, kind = max(checks, key=lambda check: check[:3])
-            del kind.tasks[task]
-            kind.checks[worker] += 1
-            self._checks += 1
-            yield task, worker
-
-    def _iter_failure_checks(self, kind: Kind, is_idle: bool) -> Iterator[tuple[float, int, int, Kind]]:
-        """Yield possible checks, each with how many times more often the workers that have tried the task fail.
-
-        If one worker gets 404 for half of its URLs and another for a tenth, the second should fetch one of the first's.
-        A failure that some workers never have is checked a few times even beyond the budget.
-        """
-        checkers = {worker for worker in self.workers if self._pages[worker] or (is_idle and not self._fetches[worker])}
-        is_exclusive = not checkers <= kind.workers and kind.checks.total() < min(len(kind.tasks) // 4, len(checkers))
-        if kind.losers or not (is_exclusive or self._can_afford_check(with_reserve=is_idle)):
-            return
-        for task in islice(reversed(kind.tasks), 100):
-            tried = {fetch.worker for fetch in kind.tasks[task]}
-            rate = min(self.measure_rate(kind, worker) for worker in tried)
-            yield from ((rate / self.measure_rate(kind, worker), task, worker, kind) for worker in checkers - tried)

@@ -9,7 +9,9 @@ import attrs
 
 from swarm.content.manifest import SAMPLE_WORDS, Look
 
+#: The pages of one kind share this part of their combined words.
 ALIKE: Final = 0.5
+#: Two fetches of one URL agree if that share, plus the same share for their rows, reaches this sum.
 AGREED: Final = 0.35
 #: The variety of a kind counts if it is this many times that of another.
 VARIETY_MARGIN: Final = 1.3
@@ -27,17 +29,22 @@ class Kind:
     #: The workers that have got such a page, or have agreed with one.
     workers: set[int] = attrs.field(factory=set)
     samples: dict[int, Look] = attrs.field(factory=dict)
-    #: The tasks that are held or have failed, with their fetches.
+    #: The tasks that are held, with their fetches.
     tasks: dict[int, list[Fetch]] = attrs.field(factory=dict)
     accepted: set[int] = attrs.field(factory=set)
     #: The task whose note counts the accepted pages, once they are refuted.
     noted_on: int | None = None
     #: The number of checks by each worker.
     checks: Counter[int] = attrs.field(factory=Counter)
-    is_overdue: bool = False
+    #: Its pages have waited in vain for a dispute to be decided, so they are no longer held.
+    is_undecided: bool = False
     #: The two sides of each refutation.
     losers: set[int] = attrs.field(factory=set)
     witnesses: set[int] = attrs.field(factory=set)
+
+    @property
+    def is_refuted(self) -> bool:
+        return bool(self.losers)
 
     @property
     def variety(self) -> float:
@@ -58,7 +65,7 @@ class Fetch(NamedTuple):
 
     @property
     def rank(self) -> int:
-        if self.kind.losers:
+        if self.kind.is_refuted:
             return REFUTED_FAILURE if self.reason else REFUTED_PAGE
         return FAILURE if self.reason else PAGE
 

@@ -7,10 +7,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from harness.ledger import ALICE, BOB, World, check_consistency, new_task
+from harness.ledger import ALICE, BOB, CAROL, World, check_consistency, new_task
 from harness.simulation.filters import look_at
+from rendezvous.ledger.models.ops import UNFOLLOWED, Sweep
 from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.settings import LedgerSettings
+from swarm.content.manifest import Look
 from swarm.model import RefusalCode, Settle, Status
 from tests.rendezvous.ledger.money.test_allowances import check_charges
 from tests.rendezvous.ledger.money.test_paid_refetches import PAYER, PAYMENTS, REWARD
@@ -70,11 +72,12 @@ def test_refuted_fetch_is_not_paid(world: World, settle: Settle) -> None:
     assert count_rewards(world) == {BOB.address: 1}
 
 
-def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Settle) -> None:
+@pytest.mark.parametrize("reason", ["http_4xx", "robots", "bad_spec", "blocked"])
+def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Settle, reason: str) -> None:
     submit(world, settle, 1, rewards=1)
 
     world.complete(ALICE, *world.claim(ALICE), look=PRODUCT)
-    world.fail(BOB, *world.claim(BOB), "http_4xx")
+    world.fail(BOB, *world.claim(BOB), reason)
     assert world.complete(ALICE, *world.claim(ALICE), look=PRODUCT) is Status.COMPLETED
 
     assert count_rewards(world) == {ALICE.address: 1}
@@ -82,18 +85,70 @@ def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Sett
 
 def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settle) -> None:
     submit(world, settle, 4, rewards=4)
-    for lease in world.claim(ALICE, 3):
-        assert world.fail(ALICE, lease, "http_4xx") is Status.FAILED
+    statuses = [world.fail(ALICE, lease, "http_4xx") for lease in world.claim(ALICE, 3)]
+    assert statuses == [Status.PENDING, Status.FAILED, Status.FAILED]
 
     fetch_rest(world)
 
     assert count_rewards(world) == {BOB.address: 4}
 
 
+def test_failures_from_before_a_restart_are_repaired(world: World, settle: Settle) -> None:
+    submit(world, settle, 9, rewards=9)
+    for lease in world.claim(ALICE, 3):
+        world.fail(ALICE, lease, "http_4xx")
+    world.close()
+    world.open()
+    world.poll(BOB)
+    world.fail(ALICE, *world.claim(ALICE), "http_4xx")
+
+    fetch_rest(world)
+
+    assert count_rewards(world) == {BOB.address: 9}
+
+
+@pytest.mark.parametrize("failure", [{"reason": "opted_out"}, {"reason": "blocked", "retry_after_s": 30.0}])
+def test_sites_refusal_is_not_checked_because_of_an_earlier_failure(world: World, settle: Settle, failure) -> None:
+    task, *_ = submit(world, settle, 3, rewards=3)
+    world.fail(ALICE, *world.claim(ALICE), "http_5xx")
+    others = world.claim(CAROL, 2)
+    world.now += 20
+    world.apply(Sweep())
+    status = world.fail(BOB, *world.claim(BOB), **failure)
+
+    for lease in others:
+        world.complete(CAROL, lease)
+
+    assert world.task(task).status == status
+
+
+def test_one_wrong_404_does_not_fail_a_page_that_is_gone(world: World, settle: Settle) -> None:
+    gone = {"is_gone": True, "look": Look(excerpt="Not found")}
+    kept, removed = submit(world, settle, 2, rewards=2)
+    for lease in world.claim(ALICE, 2):
+        world.complete(ALICE, lease, **gone)
+
+    for worker in [BOB, ALICE] * 4:
+        for lease in world.claim(worker):
+            world.complete(worker, lease, **(gone if lease.task == removed else {}))
+
+    assert [world.task(task).status for task in (kept, removed)] == [Status.COMPLETED] * 2
+    assert [world.task(task).reason for task in (kept, removed)] == [None, "gone"]
+
+
+def test_start_page_whose_links_were_withheld_is_not_completed_by_a_spot_check(world: World, settle: Settle) -> None:
+    submit(world, settle, 1, rewards=1)
+
+    outcome = world.complete(ALICE, *world.claim(ALICE), look=PRODUCT, same_as=UNFOLLOWED, agreed=(1,))
+
+    assert outcome.code is RefusalCode.RESULT_HELD
+    assert world.claim(ALICE)
+
+
 def test_replay_does_not_exceed_the_budget(world: World, settle: Settle) -> None:
-    failed, _ = submit(world, settle, 2, rewards=2)
-    (lease,) = world.claim(ALICE)
-    world.fail(ALICE, lease, "http_4xx")
+    _, failed = submit(world, settle, 2, rewards=2)
+    for lease in world.claim(ALICE, 2):
+        world.fail(ALICE, lease, "http_4xx")
     world.submit(new_task(kind="scrape", reward_wei=REWARD), job=world.task(failed).job, job_named=True)
 
     fetch_rest(world)

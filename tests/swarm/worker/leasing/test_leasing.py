@@ -246,6 +246,7 @@ def test_wake_up_that_overtakes_the_response_to_its_tasks_report_is_kept(alice: 
     alice.start_tasks(1)
     alice.machine.report(failed(1), alice.now)
     request = alice.next_poll()
+    alice.advance(0.01)
     alice.machine.timer.wake_up([task_id(1)], alice.now)
     alice.respond(request, outcomes=(Outcome(task=task_id(1), fence=1, status="pending"),))
 

@@ -1,4 +1,4 @@
-"""The digests by which the root tells a site's pages from a filter's."""
+"""The summaries by which the root compares workers' pages."""
 
 import pytest
 
@@ -11,11 +11,12 @@ SHOP = "http://shop.test"
 
 def look_at(path, body, *, final_url=None, method="GET", links=()):
     url = SHOP + path
-    task = TaskBody(id="task", job="job", kind="fetch", urls=(url,), request=RequestOptions(method=method))
+    request = RequestOptions(method=method)
+    task = TaskBody(id="task", job="job", kind="fetch", urls=(url,), request=request, is_compared=True)
     page = Capture(
         url=url, final_url=final_url or url, status=200, headers={}, body=body.encode(), charset=None, took_s=0.1
     )
-    return describe_look(task, page, b"", links=links)
+    return describe_look(task, page, links=links)
 
 
 @pytest.mark.parametrize(
@@ -28,14 +29,33 @@ def look_at(path, body, *, final_url=None, method="GET", links=()):
     ],
 )
 def test_copies_of_a_notice_look_the_same(notice):
-    assert look_at("/p/1", notice.format(n=1)) == look_at("/p/2", notice.format(n=2))
+    first, second = (look_at(f"/p/{n}", notice.format(n=n)) for n in (1, 2))
+
+    assert (first.words, first.words_digest) == (second.words, second.words_digest)
+    assert first.words
 
 
-def test_pages_of_a_site_share_only_their_layout():
+def test_markup_does_not_count():
+    plain = look_at("/", "Blue jug")
+    dressed = look_at("/", "<style>b</style><!-- <b>old --><p id=x>Blue</p><b>jug</b><SCRIPT>if (a<b) c</SCRIPT>")
+
+    assert (plain.words, plain.size, plain.excerpt) == (dressed.words, 2, "Blue jug")
+
+
+def test_pages_that_differ_in_numbers_share_their_words_but_not_their_text():
     first, second = (look_at(f"/p/{n}", f"<h1>Jug {n}</h1><b>4.50</b>") for n in (1, 2))
 
-    assert first.layout == second.layout != look_at("/p/3", "<h1>Sign in</h1><form>").layout
-    assert first.content != second.content
+    assert first.words_digest == second.words_digest
+    assert first.text_digest != second.text_digest
+
+
+def test_text_without_spaces_is_split_at_tags():
+    assert look_at("/", "<h1>访问被拒绝</h1><p>请联系管理员</p><p>编号4739</p>").size == 2
+
+
+@pytest.mark.parametrize("unit", ["<", "<script ", "<!--", '"'])
+def test_unclosed_markup_is_read(unit):
+    assert look_at("/", "Jug " + unit * 200_000).excerpt.startswith("Jug")
 
 
 @pytest.mark.parametrize(
@@ -43,14 +63,14 @@ def test_pages_of_a_site_share_only_their_layout():
     [("https://www.shop.test/", False), ("http://de.shop.test/", False), ("http://myshop.test/", True)],
 )
 def test_only_another_site_counts_as_a_redirect(target, is_redirect):
-    assert look_at("/", "<h1>Shop</h1>", final_url=target).is_redirect == is_redirect
+    assert bool(look_at("/", "<h1>Shop</h1>", final_url=target).redirect) == is_redirect
 
 
 def test_links_do_not_make_a_page_the_sites():
     first, second = (look_at(path, "<h1>Blocked</h1>", links=[f"{SHOP}/a", f"{SHOP}/b"]) for path in ("/p/1", "/p/2"))
 
     assert first.has_links
-    assert first.content == second.content != ""
+    assert first == second
 
 
 def test_response_to_a_post_has_no_look():

@@ -17,7 +17,7 @@ import orjson
 from cachetools import LRUCache
 
 from rendezvous.apps.crawler.policy.comparison import Comparison
-from rendezvous.apps.crawler.policy.kinds import Fetch, is_contradicted
+from rendezvous.apps.crawler.policy.kinds import PAGE, Fetch, is_contradicted
 from rendezvous.ledger.db.writer import Sql
 from rendezvous.ledger.models.ops import UNFOLLOWED, DoneItem, FailedItem
 from rendezvous.ledger.models.rows import Loss, TaskRow
@@ -66,6 +66,8 @@ _UNSENT_REASONS: Final = frozenset({Reason.DNS, Reason.TLS})
 _BINDING_REASONS: Final = frozenset(
     {Reason.BLOCKED, Reason.ROBOTS, Reason.OPTED_OUT, Reason.BAD_SPEC, Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED}
 )
+#: Stands for any of those. It is no task's reason, so it is never repaired.
+_BINDING: Final = "refusal"
 #: Stands for a result without a look, such as a file.
 _CERTAIN: Final = Look(is_certain=True, size=1, words=(0,), words_digest=1)
 _NO_WORKER: Final = "the workers that got the site's own pages have left"
@@ -73,6 +75,10 @@ _HELD: Final = Refusal(RefusalCode.RESULT_HELD, "the page is being compared; kee
 _REFUTED: Final = Refusal(RefusalCode.RESULT_DOUBTED, "other workers got a different page; discard the result")
 
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
+_FAILED: Final = Sql("""
+    SELECT seq FROM tasks WHERE job = :job AND status IN ('failed', 'waiting') AND reason IN (:reason, 'blocked')
+    AND seq > :after ORDER BY seq LIMIT 500
+""")
 _UNFINISHED: Final = Sql("""
     SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('pending', 'waiting', 'active')
 """)
@@ -93,6 +99,7 @@ class _Job:
     streaks: dict[int, set[tuple[int, int]]] = attrs.field(factory=dict)
     sampled_at: float = 0.0
     has_reports: bool = False
+    was_idle: bool = False
 
 
 def is_movable(row: TaskRow) -> bool:
@@ -102,19 +109,26 @@ def is_movable(row: TaskRow) -> bool:
 
 def review_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> str | Refusal:
     """Return the note for the job's report if a result may be accepted. The note is usually empty."""
-    if row.status is not Status.ACTIVE or not (row.lost or item.look or tx.fleet.has_several):
+    if row.status is not Status.ACTIVE or not (row.lost or item.look or tx.fleet.size > 1):
         return ""
     if awaits_workers(tx, row) and poll.worker.ref.address not in tx.rule_cache.trusted:
         return Refusal(RefusalCode.RATE_LIMITED, "the root is waiting for other workers; report this result again", 1.0)
     _return_unused_token(tx, row, item)
+    return _route_page(tx, poll, row, item)
+
+
+def _route_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) -> str | Refusal:
     job, fetches, page = _record(tx, poll, row, item.look or _CERTAIN, item.cid)
+    worker, is_held = page.worker, False
     if is_movable(row) and not item.agreed:
         worker, is_held = job.comparison.route(row.seq, fetches, page.worker)
-        if (worker, is_held) != (page.worker, False) or item.same_as == UNFOLLOWED:
-            _move(tx, job, row, worker, is_held=is_held)
-            return _REFUTED if page.kind.losers else _HELD
-        if page.kind.losers:
-            return fail_disputed(tx, poll.worker, row, _NO_WORKER)
+    if (worker, is_held) != (page.worker, False) or item.same_as == UNFOLLOWED:
+        _move(tx, job, row, worker, is_held=is_held)
+        return _REFUTED if page.kind.is_refuted else _HELD
+    if item.is_gone and page.kind.is_refuted and not page.kind.losers >= {fetch.worker for fetch in fetches}:
+        return ""  # like a dead link, it is confirmed
+    if page.kind.is_refuted:
+        return fail_disputed(tx, poll.worker, row, _NO_WORKER)
     return "; ".join(_accept(tx, job, row, fetches, page))
 
 
@@ -131,8 +145,8 @@ def _accept(tx: Transaction, job: _Job, row: TaskRow, fetches: list[Fetch], page
     if dispute := job.comparison.accept(row.seq, fetches, page):
         notes.append(describe_differing_pages(1, map(_quote, dispute)))
     job.streaks.pop(page.worker, None)
-    for other in (fetch for fetch in fetches if fetch.kind.losers):
-        if other.kind.accepted and (other.kind.noted_on in (None, row.seq) or other is page):
+    for other in (fetch for fetch in fetches if fetch.kind.is_refuted):
+        if other.kind.accepted and other.kind.noted_on in (None, row.seq):
             other.kind.noted_on = row.seq
             notes.append(describe_differing_pages(len(other.kind.accepted), map(_quote, fetches)))
         notes += _exclude(tx, job, row, other, page)
@@ -141,23 +155,32 @@ def _accept(tx: Transaction, job: _Job, row: TaskRow, fetches: list[Fetch], page
 
 def review_failure(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem) -> bool:
     """Record a failure. Return True if the task has moved to another worker, or has failed as disputed."""
-    reason = _read_reason(row, item)
-    if reason is None or not is_movable(row) or not (row.lost or tx.fleet.has_several):
+    if not is_movable(row) or not (row.lost or tx.fleet.size > 1):
         return False
-    job, fetches, failure = _record(tx, poll, row, reason)
-    if item.reason in _UNSENT_REASONS or _is_get(tx, row):
-        worker, is_held = job.comparison.route(row.seq, fetches, failure.worker)
-        if is_held or worker != failure.worker:
-            _move(tx, job, row, worker, is_held=is_held, failure=item)
+    reason = _read_reason(row, item)
+    has_page = any(loss.result for loss in row.failures()) and item.reason != Reason.OPTED_OUT
+    if has_page or (reason is not None and (reason in _UNSENT_REASONS or _is_get(tx, row))):
+        if _route_failure(tx, poll, row, item, reason):
             return True
-        if is_contradicted(failure, fetches, is_retried=is_retryable(reason, item.retryable)):
-            fail_disputed(tx, poll.worker, row, f"{item.detail}; {_NO_WORKER}")
-            return True
-        job.comparison.fail(row.seq, fetches, failure)
-    if len(job.comparison.workers) < MAX_WORKERS:  # each set of avoided workers needs a queue, which every claim reads
+    else:
+        row.remove_failure(poll.worker.n)  # so that no repair overrides this one
+    if reason is not None and tx.fleet.size < MAX_WORKERS:  # each set of avoided workers needs a queue
         row.passed_until = tx.now + PASSED_OVER_S
-        tx.hosts.place(row, passed_over=row.requirements.passed_over | {failure.worker})
+        tx.hosts.place(row, passed_over=row.requirements.passed_over | {poll.worker.n})
     return False
+
+
+def _route_failure(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem, reason: str | None) -> bool:
+    job, fetches, failure = _record(tx, poll, row, reason or _BINDING)
+    job.comparison.unfinished = _count_unfinished(tx, row.job)
+    if reason is None and all(fetch.rank != PAGE for fetch in fetches):
+        return False
+    worker, is_held = job.comparison.route(row.seq, fetches, failure.worker)
+    if is_held or worker != failure.worker:
+        _move(tx, job, row, worker, is_held=is_held, failure=item)
+    elif reason and is_contradicted(failure, fetches, is_retried=is_retryable(reason, item.retryable)):
+        fail_disputed(tx, poll.worker, row, f"{item.detail}; {_NO_WORKER}")
+    return row.status is not Status.ACTIVE
 
 
 def _read_reason(row: TaskRow, item: FailedItem) -> str | None:
@@ -175,18 +198,50 @@ def move_tasks(tx: Transaction) -> None:
     job: _Job
     for number, job in list(tx.fleet.job_states.items()):
         comparison = job.comparison
-        has_failures = job.has_reports and bool(comparison.failures)  # without a report, the job may have ended
+        # Without a report, the job may have ended.
+        may_repair = job.has_reports and any(kind.is_refuted for kind in comparison.failures.values())
         job.has_reports = False
-        if not (comparison.held or has_failures):
+        if not (comparison.held or may_repair):
             continue
         del tx.fleet.job_states[number]  # after an error, the plans no longer match the ledger
-        unfinished = tx.db.rows(_UNFINISHED, job=number)[0][0] + tx.unfinished_delta(number)
-        is_idle = unfinished <= sum(len(kind.tasks) for kind in comparison.held)
-        moves = dict(comparison.plan_pages(now=tx.now, is_idle=is_idle))
-        _reopen(tx, job, moves, have_failed=False)
-        if has_failures:
-            _reopen(tx, job, dict(comparison.plan_failures(is_idle=is_idle and not moves)), have_failed=True)
+        is_idle = _count_unfinished(tx, number) <= sum(len(kind.tasks) for kind in comparison.held)
+        moves = dict(comparison.plan(now=tx.now, is_idle=is_idle))
+        for row in tx.tasks(sorted(moves)):
+            if row.status is Status.WAITING:
+                _wake(tx, job, row, moves[row.seq])
+        if may_repair:
+            _repair(tx, number, job, is_idle=is_idle)
         tx.fleet.job_states[number] = job
+
+
+def _repair(tx: Transaction, number: int, job: _Job, *, is_idle: bool) -> None:
+    """Send a batch of the tasks whose failures have since been refuted to other workers."""
+    comparison = job.comparison
+    if is_idle and not job.was_idle:  # look once more, in case a batch was rolled back
+        comparison.repairs = {reason: 0 for reason, kind in comparison.failures.items() if kind.is_refuted}
+        job.was_idle = True
+    has_moved = False
+    while comparison.repairs and not has_moved:
+        reason, after = comparison.repairs.popitem()
+        tx.write()
+        for row in tx.select(_FAILED, job=number, reason=reason, after=after):
+            comparison.repairs[reason] = row.seq
+            has_moved |= row.requirements.preferred is None and _retry(tx, job, row, reason)
+
+
+def _retry(tx: Transaction, job: _Job, row: TaskRow, reason: str) -> bool:
+    """Give a failed task to a worker that may do better, and give its attempt back. Return whether that was done."""
+    fetches = _load_fetches(job.comparison, row)
+    failure = next((fetch for fetch in fetches if (fetch.worker, fetch.reason) == (row.worker, reason)), None)
+    worker = None if failure is None else job.comparison.choose_repairer(failure, fetches)
+    attempts, lost = row.attempts, row.lost
+    if worker is None or (row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is not None):
+        return False
+    row.attempts = max(attempts - 1, 0)  # the transition has not been written yet
+    row.lost = lost
+    restore_rank(tx, row)
+    _wake(tx, job, row, worker)
+    return True
 
 
 def _record(
@@ -207,7 +262,7 @@ def _record(
     text = outcome if isinstance(outcome, str) else msgspec.json.encode(outcome).decode()
     if all((loss.worker, loss.outcome) != (worker, text) for loss in row.failures()):
         row.add_loss(Loss(worker, tx.now, is_failure=True, outcome=text, result=result))
-    fetches = [comparison.record(row.seq, loss.worker, _decode(loss.outcome), at=loss.at) for loss in row.failures()]
+    fetches = _load_fetches(comparison, row)
     return job, fetches, next(fetch for fetch in fetches if fetch.worker == worker)
 
 
@@ -221,8 +276,16 @@ def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:
     job.sampled_at = tx.now
 
 
+def _load_fetches(comparison: Comparison, row: TaskRow) -> list[Fetch]:
+    return [comparison.record(row.seq, loss.worker, _decode(loss.outcome), at=loss.at) for loss in row.failures()]
+
+
 def _decode(outcome: str) -> Look | str:
     return msgspec.json.decode(outcome, type=Look) if outcome.startswith("{") else outcome
+
+
+def _count_unfinished(tx: Transaction, job: int) -> int:
+    return int(tx.db.rows(_UNFINISHED, job=job)[0][0]) + tx.unfinished_delta(job)
 
 
 def _is_get(tx: Transaction, row: TaskRow) -> bool:
@@ -259,19 +322,11 @@ def _prefer(tx: Transaction, job: _Job, row: TaskRow, worker: int) -> None:
     tx.hosts.place(row, preferred=worker)
 
 
-def _reopen(tx: Transaction, job: _Job, moves: dict[int, int], *, have_failed: bool) -> None:
-    """Send tasks that are held, or that have failed, to workers. A failed task gets its attempt back."""
-    for row in tx.tasks(sorted(moves)):
-        attempts, lost = row.attempts, row.lost
-        if row.status is Status.WAITING:
-            row.wake_at = None
-            tx.transition(row, Transition.WAKE, Status.PENDING, Actor.LEDGER)
-        elif not (have_failed and row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is None):
-            continue
-        row.attempts, row.lost = max(attempts - have_failed, 0), lost  # the transition has not been written yet
-        _prefer(tx, job, row, moves[row.seq])
-        if attempts:
-            restore_rank(tx, row)
+def _wake(tx: Transaction, job: _Job, row: TaskRow, worker: int) -> None:
+    if row.status is Status.WAITING:
+        row.wake_at = None
+        tx.transition(row, Transition.WAKE, Status.PENDING, Actor.LEDGER)
+    _prefer(tx, job, row, worker)
 
 
 def _exclude(tx: Transaction, job: _Job, row: TaskRow, refuted: Fetch, page: Fetch) -> list[str]:
