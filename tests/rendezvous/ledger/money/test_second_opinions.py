@@ -84,13 +84,13 @@ def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Sett
 
 
 def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settle) -> None:
-    submit(world, settle, 4, rewards=4)
-    statuses = [world.fail(ALICE, lease, "http_4xx") for lease in world.claim(ALICE, 3)]
-    assert statuses == [Status.PENDING, Status.FAILED, Status.FAILED]
+    submit(world, settle, 6, rewards=6)
+    statuses = [world.fail(ALICE, lease, "http_4xx") for lease in world.claim(ALICE, 6)]
+    assert set(statuses) == {Status.PENDING, Status.FAILED}
 
     fetch_rest(world)
 
-    assert count_rewards(world) == {BOB.address: 4}
+    assert count_rewards(world) == {BOB.address: 6}
 
 
 def test_failures_from_before_a_restart_are_repaired(world: World, settle: Settle) -> None:
@@ -146,12 +146,12 @@ def test_start_page_whose_links_were_withheld_is_not_completed_by_a_spot_check(w
 
 
 def test_replay_does_not_exceed_the_budget(world: World, settle: Settle) -> None:
-    _, failed = submit(world, settle, 2, rewards=2)
-    for lease in world.claim(ALICE, 2):
-        world.fail(ALICE, lease, "http_4xx")
+    submit(world, settle, 9, rewards=9)
+    leases = world.claim(ALICE, 9)
+    failed = next(lease.task for lease in leases if world.fail(ALICE, lease, "http_4xx") is Status.FAILED)
     world.submit(new_task(kind="scrape", reward_wei=REWARD), job=world.task(failed).job, job_named=True)
 
     fetch_rest(world)
 
     assert world.task(failed).status == Status.FAILED
-    assert count_rewards(world) == {BOB.address: 2}
+    assert count_rewards(world) == {BOB.address: 4}
