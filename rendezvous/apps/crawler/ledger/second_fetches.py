@@ -123,6 +123,7 @@ def _route_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) 
     if is_movable(row) and not item.agreed:
         worker, is_held = job.comparison.route(row.seq, fetches, page.worker)
     if (worker, is_held) != (page.worker, False) or item.same_as == UNFOLLOWED:
+        _store(tx, row, page.worker, page.look, item.cid)
         _move(tx, job, row, worker, is_held=is_held)
         return _REFUTED if page.kind.is_refuted else _HELD
     if item.is_gone and page.kind.is_refuted and not page.kind.losers >= {fetch.worker for fetch in fetches}:
@@ -259,11 +260,18 @@ def _record(
     if row.lost or worker not in job.names or abs(tx.now - job.sampled_at) > 1:
         _sample_workers(tx, job, row)
     job.names[worker] = poll.worker_name
+    if not row.lost and isinstance(outcome, Look):  # most pages are accepted, and need not be stored
+        fetch = comparison.record(row.seq, worker, outcome, at=tx.now)
+        return job, [fetch], fetch
+    _store(tx, row, worker, outcome, result)
+    fetches = _load_fetches(comparison, row)
+    return job, fetches, next(fetch for fetch in fetches if fetch.worker == worker)
+
+
+def _store(tx: Transaction, row: TaskRow, worker: int, outcome: Look | str, result: Cid) -> None:
     text = outcome if isinstance(outcome, str) else msgspec.json.encode(outcome).decode()
     if all((loss.worker, loss.outcome) != (worker, text) for loss in row.failures()):
         row.add_loss(Loss(worker, tx.now, is_failure=True, outcome=text, result=result))
-    fetches = _load_fetches(comparison, row)
-    return job, fetches, next(fetch for fetch in fetches if fetch.worker == worker)
 
 
 def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:

@@ -71,7 +71,7 @@ class Comparison:
         #: By task, two versions of its page that nothing has decided between.
         self._disputes: dict[int, tuple[Fetch, Fetch]] = {}
         self._kinds: LRUCache[tuple[int, str, bool], Kind] = LRUCache(256)
-        self._recent: LRUCache[Kind, None] = LRUCache(8)
+        self._recent: LRUCache[Kind, None] = LRUCache(4)
         self._recorded: LRUCache[tuple[int, int, Kind], None] = LRUCache(2 * MAX_HELD)
         self._released: LRUCache[int, None] = LRUCache(2 * MAX_HELD)
         self._fetches: Counter[int] = Counter()

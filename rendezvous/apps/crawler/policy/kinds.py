@@ -72,8 +72,11 @@ class Fetch(NamedTuple):
 
 def _measure_similarity(first: tuple[int, ...], second: tuple[int, ...]) -> float:
     """Estimate the share of their combined words that two texts have in common, from the lowest hashes of each."""
+    shared = set(first).intersection(second)
+    if not shared:
+        return float(first == second)
     combined = sorted({*first, *second})[:SAMPLE_WORDS]
-    return len(set(first).intersection(second, combined)) / len(combined) if combined else 1.0
+    return len(shared.intersection(combined)) / len(combined)
 
 
 def is_same_kind(first: Look, second: Look) -> bool:

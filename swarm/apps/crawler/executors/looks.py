@@ -14,10 +14,12 @@ from swarm.executors.base import Capture
 from swarm.system.net.urls import host_of, is_same_site
 from swarm.wire import TaskBody
 
-#: This bounds the time that a page takes in the worker's own process.
+#: These limits on a body and on its text bound the time that a page takes in the worker's own process.
 _MAX_BYTES: Final = 256 * 1024
+_MAX_TEXT_BYTES: Final = 4096
 _TEXT_TYPE: Final = re.compile(r"^$|text/|html|json|xml", re.IGNORECASE)
-_MARKUP: Final = re.compile(rb"(?is)<(?:(script|style)\b.*?(?:</\1>|\Z)|!--.*?(?:-->|\Z)|[^<>]*+>)")
+_HIDDEN: Final = re.compile(rb"(?is)<(?:(script|style)\b.*?(?:</\1>|\Z)|!--.*?(?:-->|\Z))")
+_TEXT: Final = re.compile(rb">\s*+([^<]++)")
 _JSON_KEY: Final = re.compile(rb'"[^"]*+":(?:null)?')
 _PUNCTUATION: Final = b"!\"#$&'()*+,-:;<=>?@[\\]^_`{|}~"
 _TO_SPACES: Final = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
@@ -49,13 +51,15 @@ def describe_look(
     is_repeatable = (task.request is None or task.request.method == "GET") and not (step and step.is_repeat)
     if not (task.is_compared and is_repeatable and _TEXT_TYPE.search(page.headers.get("content-type", ""))):
         return None
-    values = _JSON_KEY.sub(b" ", rows[:_MAX_BYTES]) if found else b""
-    text = values + b" " + _MARKUP.sub(b" ", page.body[:_MAX_BYTES])
+    values = _JSON_KEY.sub(b" ", rows[: _MAX_TEXT_BYTES // 2]) if found else b""
+    text = b" ".join([values, *_TEXT.findall(b">" + _HIDDEN.sub(b"<>", page.body[:_MAX_BYTES]))])
     words = _hash_words(text)
     result = _hash_words(values) or [0]
     if not found:  # the requester gets only the links, or else the page
         result = sorted({crc_hqx(link.encode(), 0) for link in links}) or [crc32(text)]
-    start = (values or text).translate(_TO_SPACES).split(maxsplit=MAX_EXCERPT_CHARS)[:MAX_EXCERPT_CHARS]
+    start = (
+        (values or text[:_MAX_TEXT_BYTES]).translate(_TO_SPACES).split(maxsplit=MAX_EXCERPT_CHARS)[:MAX_EXCERPT_CHARS]
+    )
     if len(path := page.url.split("/", 3)[-1]) > 1:
         text = text.replace(f"/{path}".encode(), b"")
     return Look(
@@ -74,5 +78,5 @@ def describe_look(
 
 def _hash_words(text: bytes) -> list[int]:
     """Return the sorted hashes of a text's distinct words. "Denied (ref 4739)" has the words "Denied" and "ref"."""
-    words = filterfalse(_VARIABLE.search, set(text.translate(_TO_SPACES).split()))
+    words = filterfalse(_VARIABLE.search, set(text[:_MAX_TEXT_BYTES].translate(_TO_SPACES).split()))
     return sorted(set(map(crc_hqx, words, repeat(0))))
