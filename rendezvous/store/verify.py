@@ -286,7 +286,7 @@ def _is_extracted(manifest: Manifest) -> bool:
 def _read_look(manifest: Manifest) -> Look | None:
     """Return the look of a result's first page. An unchanged page was judged by the crawl that fetched it."""
     page = next((outcome for outcome in manifest.outcomes if outcome.reason is None), None)
-    if page is None or page.change == "unchanged":
+    if page is None or (page.change == "unchanged" and page.body is not None and page.body.cid in page.taken_over):
         return None
     return _GONE if page.change == "gone" and page.body is None else page.look
 

@@ -66,7 +66,7 @@ _UNSENT_REASONS: Final = frozenset({Reason.DNS, Reason.TLS})
 _BINDING_REASONS: Final = frozenset(
     {Reason.BLOCKED, Reason.ROBOTS, Reason.OPTED_OUT, Reason.BAD_SPEC, Reason.ADDRESS_REFUSED, Reason.WORKER_DECLINED}
 )
-#: Stands for any of those. It is no task's reason, so it is never repaired.
+#: Stands for any of those, if one ends the check of a page.
 _BINDING: Final = "refusal"
 #: Stands for a result without a look, such as a file.
 _CERTAIN: Final = Look(is_certain=True, size=1, words=(0,), words_digest=1)
@@ -126,10 +126,11 @@ def _route_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) 
         _store(tx, row, page.worker, page.look, item.cid)
         _move(tx, job, row, worker, is_held=is_held)
         return _REFUTED if page.kind.is_refuted else _HELD
-    if item.is_gone and page.kind.is_refuted and not page.kind.losers >= {fetch.worker for fetch in fetches}:
-        return ""  # like a dead link, it is confirmed
     if page.kind.is_refuted:
-        return fail_disputed(tx, poll.worker, row, _NO_WORKER)
+        if page.kind.losers >= {fetch.worker for fetch in fetches}:
+            return fail_disputed(tx, poll.worker, row, _NO_WORKER)
+        # A worker that has never lost gets it too. That confirms a removed page, and leaves any other in doubt.
+        return "" if item.is_gone else describe_differing_pages(1, map(_quote, page.kind.refutation))
     return "; ".join(_accept(tx, job, row, fetches, page))
 
 
@@ -149,7 +150,7 @@ def _accept(tx: Transaction, job: _Job, row: TaskRow, fetches: list[Fetch], page
     for other in (fetch for fetch in fetches if fetch.kind.is_refuted):
         if other.kind.accepted and other.kind.noted_on in (None, row.seq):
             other.kind.noted_on = row.seq
-            notes.append(describe_differing_pages(len(other.kind.accepted), map(_quote, fetches)))
+            notes.append(describe_differing_pages(len(other.kind.accepted), map(_quote, other.kind.refutation)))
         notes += _exclude(tx, job, row, other, page)
     return notes
 
@@ -236,7 +237,11 @@ def _retry(tx: Transaction, job: _Job, row: TaskRow, reason: str) -> bool:
     failure = next((fetch for fetch in fetches if (fetch.worker, fetch.reason) == (row.worker, reason)), None)
     worker = None if failure is None else job.comparison.choose_repairer(failure, fetches)
     attempts, lost = row.attempts, row.lost
-    if worker is None or (row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is not None):
+    if (
+        worker is None
+        or reason == _BINDING
+        or (row.status is Status.FAILED and replay_task(tx, row, Actor.LEDGER) is not None)
+    ):
         return False
     row.attempts = max(attempts - 1, 0)  # the transition has not been written yet
     row.lost = lost

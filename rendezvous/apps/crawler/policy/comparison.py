@@ -73,7 +73,9 @@ class Comparison:
         self._kinds: LRUCache[tuple[int, str, bool], Kind] = LRUCache(256)
         self._recent: LRUCache[Kind, None] = LRUCache(4)
         self._recorded: LRUCache[tuple[int, int, Kind], None] = LRUCache(2 * MAX_HELD)
+        #: The tasks that have been held, and are not held again.
         self._released: LRUCache[int, None] = LRUCache(2 * MAX_HELD)
+        #: The numbers of fetches and of pages, by worker.
         self._fetches: Counter[int] = Counter()
         self._pages: Counter[int] = Counter()
         self._total = 0
@@ -81,6 +83,7 @@ class Comparison:
         #: The kind whose check is under way, and the task and time of that check.
         self._checked: Kind | None = None
         self._check = (0, 0.0)
+        #: The pages whose kinds have several URLs.
         self._usual_pages = 0
         #: A shorter page is checked whatever the budget. Each one that is confirmed at least halves this limit.
         self._short_words: float = SHORT_WORDS
@@ -158,11 +161,8 @@ class Comparison:
         checker = min(able, key=lambda worker: (worker in kind.workers, self.measure_rate(kind, worker)), default=None)
         if checker is None:
             return None
-        if (
-            checker not in kind.workers
-            and kind.checks[checker] < MAX_CHECKS
-            and self._checks <= self._total - self._checks + 1
-        ):
+        is_new = checker not in kind.workers and kind.checks[checker] < MAX_CHECKS
+        if is_new and 2 * self._checks <= self._total + 1:  # a single URL does not go round a large swarm
             return self._count_check(kind, checker)
         is_uneven = self.measure_rate(kind, failure.worker) > self.measure_rate(kind, checker)
         is_ending = self.unfinished <= LAST_TASKS
@@ -212,14 +212,17 @@ class Comparison:
             return False
         if kind.look.size < self._short_words or self._list_disputes(kind):
             return True
-        is_repeated = len(kind.samples) > 2 and VARIETY_MARGIN * kind.variety < 1
-        is_unusual = 2 * self._usual_pages > self._total  # such as a portal among a shop's products
-        is_only_page = len(kind.workers) <= len(kind.samples) and any(
-            self._fetches[w] == n for w, n in kind.counts.items()
+        signs = (
+            2 * kind.look.size < SHORT_WORDS,  # a notice among an API's short responses
+            len(kind.samples) > 2 and VARIETY_MARGIN * kind.variety < 1,  # the same page for three URLs
+            2 * self._usual_pages > self._total,  # a portal among a shop's products
+            len(kind.workers) <= len(kind.samples) and self._is_only_kind(kind),  # a portal from the first request on
+            kind.look.redirect,
         )
-        is_short = 2 * kind.look.size < SHORT_WORDS
-        is_suspect = is_short or is_repeated or is_unusual or is_only_page or bool(kind.look.redirect)
-        return is_suspect and self._can_afford_check(with_reserve=True)
+        return any(signs) and self._can_afford_check(with_reserve=True)
+
+    def _is_only_kind(self, kind: Kind) -> bool:
+        return any(self._fetches[worker] == count for worker, count in kind.counts.items())
 
     def _list_disputes(self, kind: Kind) -> list[int]:
         return [task for task, (first, second) in self._disputes.items() if kind in (first.kind, second.kind)]
@@ -252,6 +255,7 @@ class Comparison:
     def _refute(self, page: Fetch, other: Fetch) -> None:
         if other.reason and other.worker not in other.kind.losers:
             self.repairs[other.reason] = 0
+        other.kind.refutation = (other, page)
         other.kind.witnesses.add(page.worker)
         other.kind.losers.add(other.worker)
 
@@ -297,9 +301,11 @@ class Comparison:
                 yield task, worker
 
     def _iter_checks(self, kind: Kind) -> Iterator[tuple[int, int]]:
-        limit = MAX_CHECKS + len(kind.tasks) // 10
-        for worker in sorted(self._panel - kind.workers, key=kind.checks.__getitem__):
-            for task, fetches in kind.tasks.items() if kind.checks[worker] < limit else ():
+        missing = sorted(self._panel - kind.workers, key=kind.checks.__getitem__)
+        for worker in missing:
+            if kind.checks[worker] >= MAX_CHECKS + len(kind.tasks) // 10:
+                break
+            for task, fetches in kind.tasks.items():
                 if all(fetch.worker != worker for fetch in fetches):
                     yield task, worker
 

@@ -38,7 +38,8 @@ class Kind:
     checks: Counter[int] = attrs.field(factory=Counter)
     #: Its pages have waited in vain for a dispute to be decided, so they are no longer held.
     is_undecided: bool = False
-    #: The two sides of each refutation.
+    #: The fetches of the latest refutation, and the workers on the two sides of all of them.
+    refutation: tuple[Fetch, ...] = ()
     losers: set[int] = attrs.field(factory=set)
     witnesses: set[int] = attrs.field(factory=set)
 

@@ -14,6 +14,7 @@ from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.content.manifest import Look
 from swarm.model import RefusalCode, Settle, Status
+from swarm.stored_text import read_unverified_pages
 from tests.rendezvous.ledger.money.test_allowances import check_charges
 from tests.rendezvous.ledger.money.test_paid_refetches import PAYER, PAYMENTS, REWARD
 
@@ -134,6 +135,19 @@ def test_one_wrong_404_does_not_fail_a_page_that_is_gone(world: World, settle: S
 
     assert [world.task(task).status for task in (kept, removed)] == [Status.COMPLETED] * 2
     assert [world.task(task).reason for task in (kept, removed)] == [None, "gone"]
+
+
+def test_wrong_refutation_makes_a_gap_but_loses_no_row(world: World, settle: Settle) -> None:
+    stale, other = submit(world, settle, 2, rewards=2)
+    for lease in world.claim(ALICE, 2):
+        world.complete(ALICE, lease, look=PRODUCT)
+
+    for worker in [BOB, ALICE] * 4:
+        for lease in world.claim(worker):
+            world.complete(worker, lease, look=None if (lease.task, worker) == (stale, BOB) else PRODUCT)
+
+    assert [world.task(task).status for task in (stale, other)] == [Status.COMPLETED] * 2
+    assert [count for count, _ in read_unverified_pages(world.task(other).detail)] == [1]
 
 
 def test_start_page_whose_links_were_withheld_is_not_completed_by_a_spot_check(world: World, settle: Settle) -> None:
