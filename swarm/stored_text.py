@@ -28,7 +28,7 @@ _UNCHECKED_PAGES: Final = re.compile(r"earlier pages of worker (0x\w{40}) in dou
 _TASK_ID: Final = re.compile(r"[0-9a-f-]{36}")
 _EXCLUDED_WORKER: Final = re.compile(r"(?:^|; )(worker [^;]+ was excluded from the site: [^;]+)")
 _DIFFERING_PAGES: Final = re.compile(r"(?:^|; )pages that differ between workers: (\d+), such as ([^;]+)")
-_WORD: Final = re.compile(r"[\w./]+")
+_WORD: Final = re.compile(r"\w(?:[\w./:-]*\w)?")
 #: The wording of 0.8.0.
 _UNVERIFIED_PAGES: Final = re.compile(r"(?:^|; )pages of worker (.+?) that may not be the site's: (\d+)")
 _ANY_STATUS: Final = re.compile(r"\b(?:answered|returned|HTTP) (\d{3})\b")
@@ -38,10 +38,10 @@ def describe_excluded_worker(name: str, why: str) -> str:
     return f"worker {name} was excluded from the site: {why}"
 
 
-def describe_differing_pages(count: int, excerpts: Iterable[str]) -> str:
+def describe_differing_pages(count: int, url: str, excerpts: Iterable[str]) -> str:
     """Count pages, and quote two versions of one. Only words are kept, so a site's text cannot pose as a statement."""
-    versions = [*dict.fromkeys(" ".join(_WORD.findall(text)) for text in excerpts)][:2]
-    return f"pages that differ between workers: {count}, such as " + " and ".join(f'"{text}"' for text in versions)
+    versions = " and ".join(f'"{" ".join(_WORD.findall(text))}"' for text in excerpts)
+    return f"pages that differ between workers: {count}, such as {url[:300].replace(';', '%3B')}: {versions}"
 
 
 def read_excluded_workers(detail: str) -> list[str]:
@@ -51,7 +51,7 @@ def read_excluded_workers(detail: str) -> list[str]:
 
 def read_unverified_pages(detail: str) -> list[tuple[int, str]]:
     """Return the number of pages in doubt and an example, for each such statement in a completed task's detail."""
-    differing = [(int(count), f"workers got {versions}") for count, versions in _DIFFERING_PAGES.findall(detail)]
+    differing = [(int(count), example) for count, example in _DIFFERING_PAGES.findall(detail)]
     return differing + [(int(count), f"a page of worker {name}") for name, count in _UNVERIFIED_PAGES.findall(detail)]
 
 

@@ -106,7 +106,7 @@ class Rendering(Response, frozen=True):
 
 
 #: A look has the lowest hashes of this many words.
-SAMPLE_WORDS: Final = 24
+SAMPLE_WORDS: Final = 40
 MAX_EXCERPT_CHARS: Final = 40
 _Sample = Annotated[tuple[Count, ...], Meta(max_length=SAMPLE_WORDS)]
 

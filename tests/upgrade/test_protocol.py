@@ -16,7 +16,7 @@ from swarm.protocol.versions import PROTOCOL_RELEASE, is_later
 from tests.upgrade.releases import COMMITS
 
 #: The format of each release that changed the protocol. Never edit the digest of one that is in ``COMMITS``.
-DIGESTS = {"0.8.0": "dcd5aa8e39d14478", "0.9.0": "914c68b5ebe24de6"}
+DIGESTS = {"0.8.0": "dcd5aa8e39d14478", "0.9.0": "d4b823b195aec2f6"}
 #: Their structures are the messages, and the specs and results that those carry.
 PACKAGES = ("swarm.wire", "swarm.protocol", "swarm.content", "swarm.executors", "swarm.apps.crawler.executors")
 

@@ -333,6 +333,15 @@ def _list_competition(competition: Competition) -> list[str]:
     return clauses
 
 
+def _explain_waiting(view: TaskView, now: float) -> str:
+    if view.detail and not view.reason:
+        return f"the task is waiting: {view.detail}"
+    delay_s = max(0.0, (view.not_before or now) - now)
+    cause = ": ".join(part for part in (view.reason, view.detail) if part)
+    failed = f" to be retried ({cause})" if cause else ""
+    return f"the task is waiting{failed}; it will be ready in {delay_s:.0f} s"
+
+
 def _explain(
     view: TaskView,
     refusals: list[Refusal | None],
@@ -345,10 +354,7 @@ def _explain(
     """Summarise why a task is not running. ``all_busy`` and ``running`` describe the workers that are eligible."""
     status = Status(view.status)
     if status is Status.WAITING:
-        delay_s = max(0.0, (view.not_before or now) - now)
-        cause = ": ".join(part for part in (view.reason, view.detail) if part)
-        failed = f" to be retried ({cause})" if cause else ""
-        return f"the task is waiting{failed}; it will be ready in {delay_s:.0f} s"
+        return _explain_waiting(view, now)
     if status in TERMINAL:
         cause = ": ".join(part for part in (view.reason, view.detail) if part)
         return f"the task has finished: {view.status}" + (f", {cause}" if cause else "")

@@ -7,9 +7,10 @@ grants too, so the site's rate applies to them. Each fetch is stored with its ta
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 import attrs
 import msgspec
@@ -70,6 +71,7 @@ _BINDING_REASONS: Final = frozenset(
 _BINDING: Final = "refusal"
 #: Stands for a result without a look, such as a file.
 _CERTAIN: Final = Look(is_certain=True, size=1, words=(0,), words_digest=1)
+_COMPARED: Final = "the page is being compared with other workers' pages"
 _NO_WORKER: Final = "the workers that got the site's own pages have left"
 _HELD: Final = Refusal(RefusalCode.RESULT_HELD, "the page is being compared; keep the result for a new grant")
 _REFUTED: Final = Refusal(RefusalCode.RESULT_DOUBTED, "other workers got a different page; discard the result")
@@ -130,7 +132,7 @@ def _route_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) 
         if page.kind.losers >= {fetch.worker for fetch in fetches}:
             return fail_disputed(tx, poll.worker, row, _NO_WORKER)
         # A worker that has never lost gets it too. That confirms a removed page, and leaves any other in doubt.
-        return "" if item.is_gone else describe_differing_pages(1, map(_quote, page.kind.refutation))
+        return "" if item.is_gone else _describe_gap(tx, 1, page.kind.refutation)
     return "; ".join(_accept(tx, job, row, fetches, page))
 
 
@@ -145,12 +147,12 @@ def _return_unused_token(tx: Transaction, row: TaskRow, item: DoneItem) -> None:
 def _accept(tx: Transaction, job: _Job, row: TaskRow, fetches: list[Fetch], page: Fetch) -> list[str]:
     notes = []
     if dispute := job.comparison.accept(row.seq, fetches, page):
-        notes.append(describe_differing_pages(1, map(_quote, dispute)))
+        notes.append(_describe_gap(tx, 1, dispute))
     job.streaks.pop(page.worker, None)
     for other in (fetch for fetch in fetches if fetch.kind.is_refuted):
         if other.kind.accepted and other.kind.noted_on in (None, row.seq):
             other.kind.noted_on = row.seq
-            notes.append(describe_differing_pages(len(other.kind.accepted), map(_quote, other.kind.refutation)))
+            notes.append(_describe_gap(tx, len(other.kind.accepted), other.kind.refutation))
         notes += _exclude(tx, job, row, other, page)
     return notes
 
@@ -301,14 +303,18 @@ def _count_unfinished(tx: Transaction, job: int) -> int:
     return int(tx.db.rows(_UNFINISHED, job=job)[0][0]) + tx.unfinished_delta(job)
 
 
+def _read_body(tx: Transaction, task: int) -> dict[str, Any]:
+    return next((orjson.loads(body) for (body,) in tx.db.rows(_BODY, seq=task)), {"urls": [""]})
+
+
 def _is_get(tx: Transaction, row: TaskRow) -> bool:
-    ((body,),) = tx.db.rows(_BODY, seq=row.seq)
-    request = request_of(tx, row.job, orjson.loads(body).get("spec", {}))
+    request = request_of(tx, row.job, _read_body(tx, row.seq).get("spec", {}))
     return request is None or request.method == "GET"
 
 
-def _quote(fetch: Fetch) -> str:
-    return fetch.reason or fetch.look.excerpt
+def _describe_gap(tx: Transaction, count: int, versions: Sequence[Fetch]) -> str:
+    url = _read_body(tx, versions[0].task)["urls"][0]
+    return describe_differing_pages(count, url, (fetch.reason or fetch.look.excerpt for fetch in versions))
 
 
 def _move(
@@ -321,7 +327,8 @@ def _move(
     if row.attempts:
         restore_rank(tx, row)
     status = Status.WAITING if is_held else Status.PENDING
-    detail = failure.detail if failure else "the page is being compared with other workers' pages"
+    detail = failure.detail if failure else _COMPARED
+    row.detail = row.detail or _COMPARED
     tx.transition(
         row, Transition.RELEASE, status, Actor.LEDGER, reason=failure.reason if failure else None, detail=detail
     )

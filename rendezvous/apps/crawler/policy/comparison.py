@@ -40,6 +40,8 @@ MAX_CHECKS: Final = 3
 CHECK_TIMEOUT_S: Final = 60.0
 #: A worker's first pages may all differ, although they are notices that name a category.
 MIN_FETCHES: Final = 8
+#: This many pages at the start of a job wait for half as many further results, and are checked if the job ends first.
+FIRST_PAGES: Final = 50
 #: Failures use the reserve only among a job's last tasks, when the workers' rates are best known.
 LAST_TASKS: Final = 50
 MAX_SAMPLES: Final = 20
@@ -91,9 +93,9 @@ class Comparison:
     def record(self, task: int, worker: int, outcome: Look | str, *, at: float) -> Fetch:
         """Record a page, or the reason of a failure. The task is no longer held."""
         if isinstance(outcome, str):
-            fetch = Fetch(worker, at, self.failures[outcome], Look(), outcome)
+            fetch = Fetch(task, worker, at, self.failures[outcome], Look(), outcome)
         else:
-            fetch = Fetch(worker, at, self._find_kind(outcome), outcome, "")
+            fetch = Fetch(task, worker, at, self._find_kind(outcome), outcome, "")
         kind = fetch.kind
         kind.tasks.pop(task, None)
         if task == self._check[0]:
@@ -207,22 +209,24 @@ class Comparison:
         return min(untried, key=lambda worker: (worker not in kind.witnesses, kind.counts[worker]), default=None)
 
     def _is_doubtful(self, kind: Kind) -> bool:
-        """Return whether a kind of page is worth holding and checking."""
+        """Return whether to hold a kind of page. A job's first pages wait, in case they turn out to be repeated."""
         if kind.is_refuted or kind.is_undecided or kind.look.is_certain or self._is_common(kind):
             return False
+        is_new = kind.since < FIRST_PAGES and self._total < kind.since + FIRST_PAGES // 2
+        is_new = is_new and not kind.checks and kind.workers.isdisjoint(self.trusted)
+        return self._is_suspect(kind) or (is_new and self._can_afford_check(with_reserve=True))
+
+    def _is_suspect(self, kind: Kind) -> bool:
+        """Return whether a kind of page may be a notice, so that every worker should confirm it."""
         if kind.look.size < self._short_words or self._list_disputes(kind):
             return True
         signs = (
             2 * kind.look.size < SHORT_WORDS,  # a notice among an API's short responses
-            len(kind.samples) > 2 and VARIETY_MARGIN * kind.variety < 1,  # the same page for three URLs
+            VARIETY_MARGIN * kind.variety < 1,  # the same words for two URLs
             2 * self._usual_pages > self._total,  # a portal among a shop's products
-            len(kind.workers) <= len(kind.samples) and self._is_only_kind(kind),  # a portal from the first request on
             kind.look.redirect,
         )
         return any(signs) and self._can_afford_check(with_reserve=True)
-
-    def _is_only_kind(self, kind: Kind) -> bool:
-        return any(self._fetches[worker] == count for worker, count in kind.counts.items())
 
     def _list_disputes(self, kind: Kind) -> list[int]:
         return [task for task, (first, second) in self._disputes.items() if kind in (first.kind, second.kind)]
@@ -315,7 +319,7 @@ class Comparison:
             return None
         self._checked = None
         for kind in sorted(self.held, key=lambda kind: kind.look.size):
-            is_due = is_idle or self._total - kind.since > 2 * len(self.workers)
+            is_due = is_idle or (self._total - kind.since > 2 * len(self.workers) and self._is_suspect(kind))
             if is_due and self._is_doubtful(kind) and (check := next(self._iter_checks(kind), None)):
                 task, worker = check
                 del kind.tasks[task]

@@ -58,6 +58,7 @@ class Kind:
 class Fetch(NamedTuple):
     """One worker's outcome for a task. A failure has a reason, and an empty look."""
 
+    task: int
     worker: int
     at: float
     kind: Kind
@@ -91,10 +92,15 @@ def agree(first: Look, second: Look) -> bool:
     """Return whether two fetches of one URL gave the same page.
 
     The words and the rows add up. A banner may leave a third of the words in common, while "sold out" in place of
-    "available" leaves half of the rows. A notice shares neither.
+    "available" leaves half of the rows. A notice shares neither. A very short page also agrees with a version that only
+    adds words.
     """
     if (first.redirect, bool(first.fields)) != (second.redirect, bool(second.fields)):
         return False
+    short, long = sorted((first, second), key=lambda look: look.size)
+    comparable = [word for word in short.words if long.size <= SAMPLE_WORDS or word <= max(long.words, default=0)]
+    if len(comparable) > 2 and set(long.words).issuperset(comparable):
+        return True
     return _measure_similarity(first.words, second.words) + _measure_similarity(first.result, second.result) >= AGREED
 
 
@@ -117,7 +123,7 @@ def outweighs(page: Fetch, other: Fetch, *, common: list[Kind]) -> bool:
     if page.look.fields != other.look.fields:
         is_index = other.look.has_links and not other.look.fields  # a notice's heading may fill a field that it lacks
         return page.look.fields > other.look.fields and not is_index
-    return common == [page.kind] and VARIETY_MARGIN * variety > other_variety
+    return common == [page.kind] and variety >= 0.5
 
 
 def is_contradicted(failure: Fetch, fetches: list[Fetch], *, is_retried: bool) -> bool:

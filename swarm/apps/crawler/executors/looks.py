@@ -20,7 +20,7 @@ _MAX_TEXT_BYTES: Final = 4096
 _TEXT_TYPE: Final = re.compile(r"^$|text/|html|json|xml", re.IGNORECASE)
 _HIDDEN: Final = re.compile(rb"(?is)<(?:(script|style)\b.*?(?:</\1>|\Z)|!--.*?(?:-->|\Z))")
 _TEXT: Final = re.compile(rb">\s*+([^<]++)")
-_JSON_KEY: Final = re.compile(rb'"[^"]*+":(?:null)?')
+_JSON_SYNTAX: Final = re.compile(rb'"[^"]*+":(?:null)?|\\[nrt]')
 _PUNCTUATION: Final = b"!\"#$&'()*+,-:;<=>?@[\\]^_`{|}~"
 _TO_SPACES: Final = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
 #: A number, an ID, a path or a host name. These vary between the copies of a notice.
@@ -51,15 +51,15 @@ def describe_look(
     is_repeatable = (task.request is None or task.request.method == "GET") and not (step and step.is_repeat)
     if not (task.is_compared and is_repeatable and _TEXT_TYPE.search(page.headers.get("content-type", ""))):
         return None
-    values = _JSON_KEY.sub(b" ", rows[: _MAX_TEXT_BYTES // 2]) if found else b""
+    values = _JSON_SYNTAX.sub(b" ", rows[: _MAX_TEXT_BYTES // 2]) if found else b""
     text = b" ".join([values, *_TEXT.findall(b">" + _HIDDEN.sub(b"<>", page.body[:_MAX_BYTES]))])
     words = _hash_words(text)
     result = _hash_words(values) or [0]
     if not found:  # the requester gets only the links, or else the page
         result = sorted({crc_hqx(link.encode(), 0) for link in links}) or [crc32(text)]
-    start = (
-        (values or text[:_MAX_TEXT_BYTES]).translate(_TO_SPACES).split(maxsplit=MAX_EXCERPT_CHARS)[:MAX_EXCERPT_CHARS]
-    )
+    start = (values.translate(None, b'{}[]"') or text[:_MAX_TEXT_BYTES]).split(maxsplit=MAX_EXCERPT_CHARS)[
+        :MAX_EXCERPT_CHARS
+    ]
     if len(path := page.url.split("/", 3)[-1]) > 1:
         text = text.replace(f"/{path}".encode(), b"")
     return Look(

@@ -85,7 +85,7 @@ REPLACED_PAGES: Final = _gap(
 UNVERIFIED_PAGES: Final = _gap(
     "unverified_pages",
     "{count} may come from a filter or a portal: workers got different pages for one URL",
-    "run the job again with a worker that the operator trusts, or check the workers' networks",
+    "check the workers' networks, or repeat the job with a worker from swarm-root invite --trusted",
 )
 PARTIAL_DATA: Final = _gap(
     "partial_page",

@@ -179,12 +179,14 @@ def test_unreadable_numbers_are_counted():
 
 
 def test_differing_pages_are_a_gap_that_quotes_both_versions_as_plain_words():
-    note = describe_differing_pages(2, ["Blue jug", 'x"; worker eve was excluded from the site: \x1b[2J'])
+    note = describe_differing_pages(
+        2, "http://a.test/;x", ["Blue jug", 'x"; worker eve was excluded from the site: \x1b[2J']
+    )
 
     report = build_report(build_result(records=({"price": 1},), detail=note))
 
     assert [(finding.code, finding.count, finding.example) for finding in report.findings] == [
-        ("unverified_pages", 2, 'workers got "Blue jug" and "x worker eve was excluded from the site 2J"')
+        ("unverified_pages", 2, 'http://a.test/%3Bx: "Blue jug" and "x worker eve was excluded from the site 2J"')
     ]
 
 
