@@ -21,7 +21,7 @@ _TEXT_TYPE: Final = re.compile(r"^$|text/|html|json|xml", re.IGNORECASE)
 _HIDDEN: Final = re.compile(rb"(?is)<(?:(script|style)\b.*?(?:</\1>|\Z)|!--.*?(?:-->|\Z))")
 _TEXT: Final = re.compile(rb">\s*+([^<]++)")
 _JSON_SYNTAX: Final = re.compile(rb'"[^"]*+":(?:null)?|\\[nrt]')
-_PUNCTUATION: Final = b"!\"#$&'()*+,-:;<=>?@[\\]^_`{|}~"
+_PUNCTUATION: Final = b"!\"#$&'()*+,:;<=>?@[\\]^`{|}~"
 _TO_SPACES: Final = bytes.maketrans(_PUNCTUATION, b" " * len(_PUNCTUATION))
 #: A number, an ID, a path or a host name. These vary between the copies of a notice.
 _VARIABLE: Final = re.compile(rb"[\d/%]|\.\w")
@@ -53,6 +53,8 @@ def describe_look(
         return None
     values = _JSON_SYNTAX.sub(b" ", rows[: _MAX_TEXT_BYTES // 2]) if found else b""
     text = b" ".join([values, *_TEXT.findall(b">" + _HIDDEN.sub(b"<>", page.body[:_MAX_BYTES]))])
+    if len(path := page.url.split("/", 3)[-1]) > 1:  # a notice often names the URL
+        text = text.replace(f"/{path}".encode(), b"/")
     words = _hash_words(text)
     result = _hash_words(values) or [0]
     if not found:  # the requester gets only the links, or else the page
@@ -60,8 +62,6 @@ def describe_look(
     start = (values.translate(None, b'{}[]"') or text[:_MAX_TEXT_BYTES]).split(maxsplit=MAX_EXCERPT_CHARS)[
         :MAX_EXCERPT_CHARS
     ]
-    if len(path := page.url.split("/", 3)[-1]) > 1:
-        text = text.replace(f"/{path}".encode(), b"")
     return Look(
         words=tuple(words[:SAMPLE_WORDS]),
         result=tuple(result[:SAMPLE_WORDS]),

@@ -1,5 +1,7 @@
 """The summaries by which the root compares workers' pages."""
 
+from urllib.parse import quote
+
 import pytest
 
 from swarm.apps.crawler.executors.looks import describe_look
@@ -33,6 +35,15 @@ def test_copies_of_a_notice_look_the_same(notice):
 
     assert (first.words, first.words_digest) == (second.words, second.words_digest)
     assert first.words
+
+
+@pytest.mark.parametrize("quoted", [str, lambda url: quote(url, safe="")])
+def test_words_of_the_url_do_not_make_notices_differ(quoted):
+    paths = ["/the-closure-api.html", "/using_the_ffi/"]
+
+    first, second = (look_at(path, f"Blocked: {quoted(SHOP + path)}") for path in paths)
+
+    assert first.words_digest == second.words_digest
 
 
 def test_markup_does_not_count():
