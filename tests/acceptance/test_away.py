@@ -102,7 +102,8 @@ def test_workers_find_restored_root_and_old_root_exits(scene: Scene, accepted: b
         second = scene.root(*options, name="second", waits=AWAIT_WORKERS)
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         fetched = [path for path in site.paths if path != "/robots.txt"]
-        assert sorted(fetched) == sorted(f"/{n}" for n in range(PAGES))
+        assert set(fetched) == {f"/{n}" for n in range(PAGES)}
+        assert len(fetched) <= PAGES + 1  # one worker may check the other's page
 
         until(lambda: count_events("task_completed") == PAGES, "each task to be counted")
         until(
