@@ -284,11 +284,13 @@ def _is_extracted(manifest: Manifest) -> bool:
 
 
 def _read_look(manifest: Manifest) -> Look | None:
-    """Return the look of a result's first page. An unchanged page was judged by the crawl that fetched it."""
+    """Return the look of a result's first page. A reused page was judged by the crawl that fetched it."""
     page = next((outcome for outcome in manifest.outcomes if outcome.reason is None), None)
     if page is None or (page.change == "unchanged" and page.body is not None and page.body.cid in page.taken_over):
         return None
-    return _GONE if page.change == "gone" and page.body is None else page.look
+    if page.change == "gone" and page.body is None:
+        return _GONE
+    return page.look if page.look and page.look.text_digest else None  # a result that 0.8.0 has kept has no digests
 
 
 def _read_row_change(manifest: Manifest) -> str | None:

@@ -292,7 +292,8 @@ def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:
 
 
 def _load_fetches(comparison: Comparison, row: TaskRow) -> list[Fetch]:
-    return [comparison.record(row.seq, loss.worker, _decode(loss.outcome), at=loss.at) for loss in row.failures()]
+    stored = (loss for loss in row.failures() if loss.outcome)  # releases before 0.8.0 stored no outcomes
+    return [comparison.record(row.seq, loss.worker, _decode(loss.outcome), at=loss.at) for loss in stored]
 
 
 def _decode(outcome: str) -> Look | str:

@@ -51,15 +51,17 @@ def count_rewards(world: World) -> Counter[str]:
 
 
 def test_first_fetch_is_paid_and_its_check_is_not(world: World, settle: Settle) -> None:
-    submit(world, settle, 1, rewards=1)
+    (task,) = submit(world, settle, 1, rewards=1)
 
     for worker in (ALICE, BOB):
         (lease,) = world.claim(worker)
         assert world.complete(worker, lease, look=PRODUCT).code is RefusalCode.RESULT_HELD
         assert not world.claim(worker)
+    assert "being compared" in world.task(task).detail
     assert world.complete(ALICE, *world.claim(ALICE), look=PRODUCT) is Status.COMPLETED
 
     assert count_rewards(world) == {ALICE.address: 1}
+    assert world.task(task).detail is None
 
 
 def test_refuted_fetch_is_not_paid(world: World, settle: Settle) -> None:
@@ -135,6 +137,17 @@ def test_one_wrong_404_does_not_fail_a_page_that_is_gone(world: World, settle: S
 
     assert [world.task(task).status for task in (kept, removed)] == [Status.COMPLETED] * 2
     assert [world.task(task).reason for task in (kept, removed)] == [None, "gone"]
+
+
+@pytest.mark.parametrize("outcome", ["", ',"1f3a/"'])
+def test_fetch_that_an_earlier_release_stored_is_no_rival(world: World, settle: Settle, outcome: str) -> None:
+    (task,) = submit(world, settle, 1, rewards=1)
+    with world.engine.begin() as connection:
+        connection.exec_driver_sql(f"UPDATE tasks SET lost = '[[1,0.0,false,null,false,true{outcome}]]'")  # noqa: S608
+
+    fetch_rest(world)
+
+    assert (world.task(task).status, world.task(task).detail) == (Status.COMPLETED, None)
 
 
 def test_wrong_refutation_makes_a_gap_but_loses_no_row(world: World, settle: Settle) -> None:
