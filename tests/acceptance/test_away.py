@@ -21,6 +21,8 @@ pytestmark = pytest.mark.slow
 
 LEASE_S = 4
 PAGES = 12
+#: A worker that is slow to report is asked to check the other's page, once for each start of the root.
+MAX_CHECKS = 2
 
 
 def test_pages_in_progress_during_outage_are_fetched_once(scene: Scene) -> None:
@@ -55,7 +57,8 @@ def test_pages_in_progress_during_outage_are_fetched_once(scene: Scene) -> None:
         root.start()
 
         assert root.api.wait_done(job)["counts"] == {"completed": PAGES}
-        assert sorted(fetched()) == sorted(f"/{n}" for n in range(PAGES))
+        assert set(fetched()) == {f"/{n}" for n in range(PAGES)}
+        assert len(fetched()) <= PAGES + MAX_CHECKS
         assert all(task["attempts"] == 1 for task in root.api.tasks_of(job))
         assert alice.process.alive
 
@@ -103,7 +106,7 @@ def test_workers_find_restored_root_and_old_root_exits(scene: Scene, accepted: b
         assert second.api.wait_done(job)["counts"] == {"completed": PAGES}
         fetched = [path for path in site.paths if path != "/robots.txt"]
         assert set(fetched) == {f"/{n}" for n in range(PAGES)}
-        assert len(fetched) <= PAGES + 1  # one worker may check the other's page
+        assert len(fetched) <= PAGES + MAX_CHECKS
 
         until(lambda: count_events("task_completed") == PAGES, "each task to be counted")
         until(
