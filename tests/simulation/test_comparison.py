@@ -403,6 +403,19 @@ def test_long_notice_for_a_few_of_a_small_sites_articles_costs_no_row(tmp_path, 
     assert score.verdict == ("incomplete" if score.hits == 1 else "all rows")
 
 
+def test_notice_that_a_check_gets_for_a_dead_link_is_a_gap(tmp_path):
+    with open_swarm(tmp_path, workers=2, rate_per_s=8.0) as fleet:
+        (*_, dead) = fleet.submit([HOST] * 12)
+        outcomes = iter(["http_4xx", PORTAL(f"https://{HOST}/")])
+        fleet.sites.all[HOST].serve = lambda _, url: (
+            next(outcomes) if dead in url else filters.look_at(url, filters.draw_words(url, 90))
+        )
+
+        fleet.run(30.0)
+
+        assert [example.partition(": ")[2] for _, example in list_gaps(fleet)] == ['"Sign in" and "http_4xx"']
+
+
 def test_trusted_worker_decides(tmp_path):
     with open_swarm(tmp_path, trusted=1) as fleet:
         alice, *_ = fleet.workers.values()

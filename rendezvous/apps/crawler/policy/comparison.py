@@ -28,6 +28,7 @@ from rendezvous.apps.crawler.policy.kinds import (
     outweighs,
 )
 from swarm.content.manifest import Look
+from swarm.model import is_retryable
 
 #: Checks may add this share to a job's requests, and a reserve that grows with the swarm.
 CHECK_SHARE: Final = 0.025
@@ -235,11 +236,16 @@ class Comparison:
         """Close a dispute if it is void, or if the evidence or a trusted worker speaks for only one side."""
         first, second = self._disputes[task]
         if second.reason:
-            is_closed = self._is_common(first.kind) or (is_final and first.kind.variety == 1)
+            is_closed = self._is_common(first.kind) or (is_final and self._outweighs_failure(first, second))
         else:
             is_closed = second.rank != PAGE or (first.rank == PAGE and self._weigh(first, second, is_final=is_final))
         if is_closed or first.rank != PAGE:
             del self._disputes[task]
+
+    def _outweighs_failure(self, page: Fetch, failure: Fetch) -> bool:
+        """Return False if a page may be a notice for a dead link: it is repeated, or very short and unconfirmed."""
+        is_unconfirmed = page.look.size < self._short_words / 2 and len(page.kind.workers) == 1
+        return page.kind.variety == 1 and (is_retryable(failure.reason) or not is_unconfirmed)
 
     def _weigh(self, first: Fetch, second: Fetch, *, is_final: bool) -> bool:
         """Refute one of two pages if possible, and return whether that was done."""
