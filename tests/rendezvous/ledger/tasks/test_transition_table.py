@@ -57,7 +57,8 @@ from swarm.model import TERMINAL, TRANSITIONS, Actor, Reason, Refusal, RefusalCo
 
 WORKERS: Final = (ALICE, BOB, CAROL)
 HOSTS: Final = ("one.test", "two.test")
-REASONS: Final = ("timeout", "http_4xx", "blocked")
+#: A network failure may move to another worker without using an attempt. ``tests/simulation`` checks those moves.
+REASONS: Final = ("http_5xx", "http_4xx", "blocked")
 LEASE_S: Final = 60.0
 
 workers = st.sampled_from(WORKERS)
