@@ -6,6 +6,7 @@ import csv
 import itertools
 import json
 import secrets
+import signal
 from collections import Counter
 from collections.abc import Callable, Sequence
 
@@ -18,6 +19,7 @@ from harness.preloaded import run
 from harness.scene import Root, Scene, Worker, until
 from harness.services.hardhat import Hardhat
 from harness.services.kubo import running_kubo
+from harness.simulation.filters import draw_words
 from harness.sites import ReceivedRequest, Site, open_site, redirect, reply
 from tests.seeds import list_combinations
 
@@ -381,6 +383,26 @@ def test_each_first_fetch_is_paid_unless_it_is_refuted(scene: Scene, hardhat: Ha
     if case == "banners":
         assert min(earned[name] for name in NAMES) >= PAGES // 5
         assert sum(path.startswith("/p/") for path in site.paths) <= PAGES + 8
+
+
+@pytest.mark.slow
+def test_worker_that_is_stopped_waits_for_its_held_pages(scene: Scene) -> None:
+    root = scene.root(*OPTIONS, "--host-rate", "5")
+    _, bob = start_named(scene, root, NAMES[:2], "--grace", "60s")
+    firsts: dict[int, str] = {}
+
+    def serve(name: str, number: int) -> bytes:
+        if number not in firsts and name == "bob" and list(firsts.values()).count(name) == 2:
+            bob.process.signal(signal.SIGTERM)
+        firsts.setdefault(number, name)
+        return reply_product(number, f"<p>{draw_words(f'article {number}', 80)}</p>")
+
+    scrape(scene, root, serve_by_contact(scene, serve), "submit")
+
+    assert bob.process.wait(TEST_TIMEOUT_S) == 0
+    (job,) = root.api.call("GET", "/v1/jobs").ok()["items"]
+    ends = [root.api.history(task["id"])[-1] for task in root.api.tasks_of(job["id"])]
+    assert sum(end["who"].startswith(bob.address) for end in ends) == list(firsts.values()).count("bob") >= 3
 
 
 @pytest.mark.slow

@@ -416,6 +416,22 @@ def test_notice_that_a_check_gets_for_a_dead_link_is_a_gap(tmp_path):
         assert [example.partition(": ")[2] for _, example in list_gaps(fleet)] == ['"Sign in" and "http_4xx"']
 
 
+@pytest.mark.parametrize(
+    ("fault", "options"),
+    [
+        ("three words", {"workers": 3, "bad": 1, "share": 0.25, "rate_per_s": 100, "seed": 5}),
+        ("fixed notice", {"workers": 10, "bad": 1, "has_many_sites": True, "start": 0.5, "seed": 94}),
+        ("redirect", {"workers": 3, "bad": 2, "start": 0.5, "rate_per_s": 100, "seed": 117}),
+        ("404", {"workers": 2, "bad": 1, "share": 0.25, "seed": 143}),
+        ("404", {"workers": 3, "bad": 1, "start": 0.5, "seed": 357}),
+    ],
+)
+def test_dead_links_of_a_small_job_hide_no_fault(tmp_path, fault, options):
+    job = filters.Job(urls=30, dead=0.3, fault=fault, **options)
+
+    assert filters.run_job(job, new_database(tmp_path / "ledger.sqlite")).verdict != "silently wrong"
+
+
 def test_trusted_worker_decides(tmp_path):
     with open_swarm(tmp_path, trusted=1) as fleet:
         alice, *_ = fleet.workers.values()

@@ -20,6 +20,8 @@ from rendezvous.ledger.policy.versions import WORKER
 
 #: A worker is live for three 10-second heartbeat intervals after its last poll.
 LIVE_S: Final = 30.0
+#: A stopping worker that waits for tasks polls several times within this time.
+_WAITING_S: Final = 5.0
 #: The maximum number of version combinations counted between two sweeps.
 MAX_TALLIES: Final = 1_000
 #: Forgetting a proven worker costs only the confirmation of an exception.
@@ -119,6 +121,11 @@ class LiveWorkers:
         if self.reconnect_by is None or now < self.reconnect_by:
             return False
         return worker not in self._last_polls or now - self._last_polls[worker][1] > LIVE_S
+
+    def is_finishing(self, worker: WorkerRef, *, now: float) -> bool:
+        """Return whether a worker takes no new tasks, but may still claim those whose results it holds."""
+        facts, at = self._last_polls.get(worker, (WorkerFacts(), now))
+        return facts.is_stalled and now - at <= _WAITING_S
 
     def eligible(self, requirements: Requirements, *, now: float) -> list[WorkerRef]:
         """Return the live workers that meet the requirements."""

@@ -306,8 +306,9 @@ class Claimants:
             return False  # the others may be quarantined on some hosts, so each host is checked separately
         number = host.n if host else None
         if requirements.preferred is not None:
-            among = [tx.worker_by_number(requirements.preferred).ref]
-            return any(iter_other_workers(tx, requirements, number, tried=(), among=among))
+            preferred = tx.worker_by_number(requirements.preferred).ref
+            is_able = any(iter_other_workers(tx, requirements, number, tried=(), among=[preferred]))
+            return is_able or tx.fleet.is_finishing(preferred, now=tx.now)
         return any(iter_other_workers(tx, requirements, number, tried=requirements.passed_over))
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: HostState) -> bool:

@@ -68,11 +68,12 @@ async def drain_on_stop(
     apply(machine.drain(clock()))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_cancel_on_second_stop, stops, nursery.cancel_scope, say)
-        nursery.start_soon(partial(_count_down, machine, grace_s, say, counts_calls=not waits_for_calls))
+        nursery.start_soon(partial(_count_down, machine, clock, grace_s, say, counts_calls=not waits_for_calls))
         if waits_for_calls:
             nursery.start_soon(_report_calls, machine, clock, say)
         with trio.move_on_after(grace_s):
-            await _wait_until_settled(machine, wake)
+            while not machine.settled or machine.list_held_results(clock()):
+                await wake.wait()
         if waits_for_calls:
             apply(machine.leases.release_all(clock(), keep_calls=True))
             while _list_calls(machine):
@@ -81,15 +82,11 @@ async def drain_on_stop(
     if not machine.settled:
         apply(machine.leases.release_all(clock()))
         with trio.move_on_after(RELEASE_TIMEOUT_S):
-            await _wait_until_settled(machine, wake)
+            while not machine.settled:
+                await wake.wait()
     if suspended := machine.leases.count_suspended():
         say(f"Suspended {number_of(suspended, 'call')} with a checkpoint. To resume, start this worker again.")
     log.info("drained", settled=machine.settled)
-
-
-async def _wait_until_settled(machine: StateMachine, wake: Wake) -> None:
-    while not machine.settled:
-        await wake.wait()
 
 
 async def _cancel_on_second_stop(
@@ -100,10 +97,13 @@ async def _cancel_on_second_stop(
     draining.cancel()
 
 
-async def _count_down(machine: StateMachine, grace_s: float, say: Callable[[str], None], *, counts_calls: bool) -> None:
+async def _count_down(
+    machine: StateMachine, clock: Callable[[], float], grace_s: float, say: Callable[[str], None], *, counts_calls: bool
+) -> None:
     for remaining_s in range(math.ceil(grace_s), 0, -1):
         leases = [lease for lease in machine.leases if counts_calls or not lease.is_call or lease.has_checkpoint]
         working = sum(lease.is_working and lease.stage is not Stage.SUSPENDED for lease in leases)
+        working += len(machine.list_held_results(clock()))
         if working:
             say(f"Finishing {number_of(working, 'task')}, {remaining_s} s left. {_HOW_TO_STOP}")
         await trio.sleep(COUNTDOWN_INTERVAL_S)

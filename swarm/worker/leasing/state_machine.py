@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Callable, Container, Iterable, Sequence
 from typing import Final
 
+from cachetools import FIFOCache
+
 from swarm.content.calls import is_call, name_function
 from swarm.model import RefusalCode, TaskId
 from swarm.protocol.poll import (
@@ -49,6 +51,8 @@ from swarm.worker.leasing.timer import HEARTBEAT_S, PollTimer
 
 #: With this many reports queued, surplus grants are left to expire instead of being released.
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
+#: A draining worker claims the tasks of its held results this often.
+RECLAIM_INTERVAL_S: Final = 0.5
 
 
 class StateMachine:
@@ -99,6 +103,8 @@ class StateMachine:
         #: The requests to charge to the sites' rate limits with the next poll, by fence.
         self._charges: Counter[int] = Counter()
         self._stats_at = -math.inf
+        #: The tasks whose results the root is comparing, with the time by which it will grant them again.
+        self._held_results: Final[FIFOCache[TaskId, float]] = FIFOCache(MAX_HELD)
 
     @property
     def settled(self) -> bool:
@@ -106,6 +112,10 @@ class StateMachine:
         if self.leases.reports or self.polls.in_flight is not None:
             return False
         return all(lease.stage is Stage.SUSPENDED for lease in self.leases)
+
+    def list_held_results(self, now: float) -> tuple[TaskId, ...]:
+        """Return the tasks whose results earn nothing unless the worker stays until it is granted them again."""
+        return tuple(task for task, due_at in self._held_results.items() if now < due_at)
 
     # Events
 
@@ -208,6 +218,9 @@ class StateMachine:
         ending = len(reported & self.leases.by_fence.keys())
         wanted, free = self.claims.count_wanted(now, ending), self.claims.count_advertised(now, ending)
         offers, want = self.claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self._want_limit)
+        if self.throttle.draining:
+            offers = self.list_held_results(now)[:MAX_SLOTS]
+            free = len(offers)
         are_stats_due = self.throttle.draining or now - self._stats_at >= HEARTBEAT_S
         return PollRequest(
             boot=self.handshake.boot,
@@ -285,6 +298,11 @@ class StateMachine:
         effects = list(
             self.leases.apply_verdicts(self.leases.reports.apply_outcomes(poll.reports, response.outcomes, now))
         )
+        for outcome in response.outcomes:
+            if outcome.error is not None and outcome.error.code == RefusalCode.RESULT_HELD:
+                self._held_results[outcome.task] = now + (outcome.error.retry_after_s or 0.0)
+        if self.throttle.draining and self.list_held_results(now):
+            self.timer.poll_at(now + RECLAIM_INTERVAL_S)
         self.leases.apply_renewals(response.renewed, sent_at=poll.sent_at)
         for fence in (*response.lost, *self.leases.list_unrenewed(poll.request.held, response.renewed)):
             if fence in self.leases.by_fence:
@@ -317,11 +335,11 @@ class StateMachine:
             return []
         return self._accept_grants(push.grants, self.polls.get_send_time(push.n) + push.after_s, now)
 
-    def _may_start(self, grant: Grant, lease: Lease, now: float, *, capacity: int) -> bool:
+    def _may_start(self, grant: Grant, lease: Lease, now: float, *, has_room: bool) -> bool:
         if self.throttle.voucher_stall is not None and grant.task.voucher_wei is not None:
             self.throttle.hold(HOLD_VOUCHERS, until=now + VOUCHERS_HOLD_S)
             return False
-        return bool(capacity) and now < lease.ends_at
+        return has_room and now < lease.ends_at
 
     def _accept_grants(
         self, grants: Iterable[Grant], since: float, now: float, gossiped: Container[TaskId] = ()
@@ -338,7 +356,8 @@ class StateMachine:
                 capacity = self.claims.count_capacity(now, requested_at=since)
             self.offers.close((task,))
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
-            if self._may_start(grant, lease, now, capacity=capacity):
+            has_result = now < self._held_results.pop(task, now)
+            if self._may_start(grant, lease, now, has_room=has_result or capacity > 0):
                 lease.host = None if grant.host is None else grant.host.name
                 lease.function = name_function(grant.task.kind, grant.task.spec)
                 lease.is_paid = grant.task.voucher_wei is not None

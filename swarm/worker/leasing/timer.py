@@ -70,8 +70,11 @@ class PollTimer:
 
     def request_update(self, now: float) -> None:
         """Poll soon, even without a free slot, and ask for work if there is one."""
-        self._update_at = now
+        self.poll_at(now)
         self._polls.is_wanted = True
+
+    def poll_at(self, moment: float) -> None:
+        self._update_at = moment
 
     def wait_s(self, now: float) -> float:
         """Return the time until the next poll is due, assuming no further events."""

@@ -73,7 +73,7 @@ _BINDING: Final = "refusal"
 _CERTAIN: Final = Look(is_certain=True, size=1, words=(0,), words_digest=1)
 _COMPARED: Final = "the page is being compared with other workers' pages"
 _NO_WORKER: Final = "the workers that got the site's own pages have left"
-_HELD: Final = Refusal(RefusalCode.RESULT_HELD, "the page is being compared; keep the result for a new grant")
+_HELD: Final = "the page is being compared; keep the result for a new grant"
 _REFUTED: Final = Refusal(RefusalCode.RESULT_DOUBTED, "other workers got a different page; discard the result")
 
 _BODY: Final = Sql("SELECT body FROM task_bodies WHERE seq = :seq")
@@ -127,7 +127,9 @@ def _route_page(tx: Transaction, poll: PollState, row: TaskRow, item: DoneItem) 
     if (worker, is_held) != (page.worker, False) or item.same_as == UNFOLLOWED:
         _store(tx, row, page.worker, page.look, item.cid)
         _move(tx, job, row, worker, is_held=is_held)
-        return _REFUTED if page.kind.is_refuted else _HELD
+        if page.kind.is_refuted:
+            return _REFUTED
+        return Refusal(RefusalCode.RESULT_HELD, _HELD, HOLD_S if worker == page.worker else None)
     if page.kind.is_refuted:
         if page.kind.losers >= {fetch.worker for fetch in fetches}:
             return fail_disputed(tx, poll.worker, row, _NO_WORKER)
@@ -284,10 +286,11 @@ def _store(tx: Transaction, row: TaskRow, worker: int, outcome: Look | str, resu
 def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:
     priced = attrs.evolve(row.requirements, pays_below_wei=int(row.reward_wei) + 1)
     iter_workers = partial(iter_other_workers, tx, priced, row.host, tried=job.absent)
-    parties = [tx.worker_by_number(loss.worker).ref for loss in row.failures()]
+    parties = {tx.worker_by_number(loss.worker).ref: loss.worker for loss in row.failures()}
     workers = tx.workers([*islice(iter_workers(), MAX_WORKERS), *iter_workers(among=parties)])
     job.comparison.workers = {worker.n for worker in workers}
     job.comparison.trusted = {worker.n for worker in workers if worker.ref.address in tx.rule_cache.trusted}
+    job.comparison.finishing = {n for ref, n in parties.items() if tx.fleet.is_finishing(ref, now=tx.now)}
     job.sampled_at = tx.now
 
 

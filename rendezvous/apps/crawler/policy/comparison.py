@@ -43,7 +43,8 @@ CHECK_TIMEOUT_S: Final = 60.0
 MIN_FETCHES: Final = 8
 #: This many pages at the start of a job wait for half as many further results, and are checked if the job ends first.
 FIRST_PAGES: Final = 50
-#: Failures use the reserve only among a job's last tasks, when the workers' rates are best known.
+#: Failures use the reserve only among a job's last tasks, when the workers' rates are best known. In a job of this
+#: size, every failure is checked once.
 LAST_TASKS: Final = 50
 MAX_SAMPLES: Final = 20
 #: The limits on the held and the accepted tasks of one kind.
@@ -58,6 +59,7 @@ class Comparison:
     Attributes:
         workers: a sample of the workers that can fetch the job's pages.
         trusted: those of them that the operator trusts.
+        finishing: the workers that are stopping, and can only deliver the pages that they have.
         unfinished: the number of the job's unfinished tasks.
         held: the kinds that have held tasks.
         failures: the kinds of failures, by reason.
@@ -67,6 +69,7 @@ class Comparison:
     def __init__(self) -> None:
         self.workers: Set[int] = frozenset()
         self.trusted: Set[int] = frozenset()
+        self.finishing: Set[int] = frozenset()
         self.unfinished = 0
         self.held: dict[Kind, None] = {}
         self.repairs: dict[str, int] = {}
@@ -141,7 +144,8 @@ class Comparison:
     def route(self, task: int, fetches: list[Fetch], reporter: int | None = None) -> tuple[int, bool]:
         """Return the worker that should report a task next, and whether the task is held until further notice."""
         doubtful = self._compare(task, fetches)
-        present = [fetch for fetch in fetches if reporter in (None, fetch.worker) or fetch.worker in self.workers]
+        online = {reporter, *self.workers, *self.finishing}
+        present = [fetch for fetch in fetches if reporter is None or fetch.worker in online]
         # The first of the best pages earns the reward. Among failures, the latest stands.
         best = max(present, key=lambda fetch: (fetch.rank, bool(fetch.reason) and fetch.worker == reporter))
         if doubtful is not None:
@@ -170,8 +174,9 @@ class Comparison:
         is_uneven = self.measure_rate(kind, failure.worker) > self.measure_rate(kind, checker)
         is_ending = self.unfinished <= LAST_TASKS
         is_first = len(fetches) == 1
+        is_small = self._total - self._checks + self.unfinished <= LAST_TASKS
         is_promising = (is_uneven or is_first) if is_ending else (is_uneven and is_first)
-        if is_promising and self._can_afford_check(with_reserve=is_ending):
+        if (is_first and is_small) or (is_promising and self._can_afford_check(with_reserve=is_ending)):
             return self._count_check(kind, checker)
         return None
 
@@ -194,8 +199,8 @@ class Comparison:
             if task in self._disputes:
                 self._decide(task, is_final=True)
             return None
-        for other in fetches:  # if a worker that usually gets pages has failed, this may be a notice for a dead link
-            if other.rank == FAILURE and self.measure_rate(other.kind, other.worker) < 0.5:
+        for other in fetches:  # if a worker that gets pages has failed, this may be a notice for a dead link
+            if other.rank == FAILURE and self._pages[other.worker]:
                 self._disputes.setdefault(task, (doubtful, other))
         return doubtful.kind
 
@@ -325,8 +330,13 @@ class Comparison:
             return None
         self._checked = None
         for kind in sorted(self.held, key=lambda kind: kind.look.size):
-            is_due = is_idle or (self._total - kind.since > 2 * len(self.workers) and self._is_suspect(kind))
-            if is_due and self._is_doubtful(kind) and (check := next(self._iter_checks(kind), None)):
+            is_due = self._total - kind.since > 2 * len(self.workers) and self._is_suspect(kind)
+            is_leaving = not kind.workers <= self.workers  # a worker that is stopping waits for a few seconds
+            if (
+                (is_idle or is_due or is_leaving)
+                and self._is_doubtful(kind)
+                and (check := next(self._iter_checks(kind), None))
+            ):
                 task, worker = check
                 del kind.tasks[task]
                 self._checked = kind

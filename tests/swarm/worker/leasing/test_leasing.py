@@ -981,6 +981,25 @@ def test_drain_releases_unstarted_tasks_and_finishes_running_ones(alice: Harness
     assert alice.machine.settled
 
 
+def test_drain_claims_only_the_results_that_the_root_will_grant_again(alice: Harness) -> None:
+    alice.start_tasks(1, 2, 3)
+    for number in (1, 2, 3):
+        alice.machine.report(done(number), alice.now)
+    held = [rejected(number, "result_held", retry_after_s=60.0) for number in (1, 2)]
+    alice.exchange(outcomes=(*held, rejected(3, "result_held")))
+
+    alice.machine.drain(alice.now)
+    request, _ = alice.exchange()
+    assert (request.offers, request.free, request.want) == ((task_id(1), task_id(2)), 2, 0)
+    assert alice.is_idle()
+
+    alice.advance(1.0)
+    _, effects = alice.exchange(grants=(grant(1, fence=11), grant(4)))
+    assert effects == [Start(grant=grant(1, fence=11))]
+    assert alice.machine.list_held_results(alice.now) == (task_id(2),)
+    assert alice.machine.list_held_results(alice.now + 60.0) == ()
+
+
 def test_release_all_stops_running_tasks(alice: Harness) -> None:
     alice.start_tasks(1, 2)
     alice.machine.drain(alice.now)
