@@ -360,7 +360,7 @@ class RefusalCode(enum.StrEnum):
     #: The result failed a spot check: its rows are not on the page that the worker stored.
     RESULT_REFUTED = "result_refuted"
     #: The page is being compared with other workers' pages, and the lease has ended. Keep the result for a new grant.
-    #: If `retry_after_s` is set, the task returns to this worker within that time.
+    #: If `retry_after_s` is set, this worker is first in line, and should keep claiming the task for that long.
     RESULT_HELD = "result_held"
     #: Other workers got a different page, so one of them fetches it. The result is discarded.
     RESULT_DOUBTED = "result_doubted"

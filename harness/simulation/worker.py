@@ -197,6 +197,7 @@ class Worker:
         self._later(GRACE_S, self._release_all)
 
     def _release_all(self) -> None:
+        self.state.held_results.clear()
         self._apply(self.state.leases.release_all(self.now))
         self._step()
         self._later(FINAL_POLL_S, self._exit)

@@ -270,7 +270,7 @@ class PollResponse(Response, frozen=True, tag="turn", tag_field="frame"):
     renewed: tuple[Renewed, ...] = ()
     #: The fences of leases that the worker has lost. It must stop those tasks and discard their results.
     lost: tuple[Fence, ...] = ()
-    #: Tasks that were cancelled while the worker held them.
+    #: Tasks that were cancelled while the worker held them, or that ended without its held results.
     cancelled: tuple[str, ...] = ()
     paused: str | None = None
     retry_after_s: Seconds | None = None

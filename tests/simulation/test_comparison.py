@@ -16,6 +16,7 @@ from rendezvous.apps.crawler.ledger.second_fetches import FIRST_QUARANTINE_S
 from rendezvous.ledger.policy.retry import COOL_OFF_S
 from rendezvous.ledger.settings import LedgerSettings
 from swarm.stored_text import read_unverified_pages
+from swarm.worker.settings import DEFAULT_GRACE_S
 from tests.seeds import list_combinations, list_seeds
 
 pytestmark = pytest.mark.slow
@@ -430,6 +431,71 @@ def test_dead_links_of_a_small_job_hide_no_fault(tmp_path, fault, options):
     job = filters.Job(urls=30, dead=0.3, fault=fault, **options)
 
     assert filters.run_job(job, new_database(tmp_path / "ledger.sqlite")).verdict != "silently wrong"
+
+
+def serve_article(_, url):
+    return filters.look_at(url, filters.draw_words(url, 90))
+
+
+def test_every_failure_of_a_small_job_is_checked(tmp_path):
+    with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
+        dead = fleet.submit([HOST] * 50)[::2]
+        fleet.sites.all[HOST].serve = lambda name, url: "http_4xx" if url[-36:] in dead else serve_article(name, url)
+
+        fleet.run(60.0)
+
+        assert all(len(set(fleet.recorder.tasks[task].assignees)) > 1 for task in dead)
+
+
+@pytest.mark.parametrize("reason", ["timeout", "http_4xx"])
+def test_worker_that_fails_after_two_pages_leaves_no_gap(tmp_path, reason):
+    with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
+        alice, *_ = fleet.workers.values()
+        requests = Counter()
+        numbers = defaultdict(lambda: len(numbers))
+
+        def serve(name, url):
+            requests[name] += 1
+            if name == alice.name and requests[name] > 2:
+                return reason
+            return filters.look_at(url, f"Item {numbers[url]}", filters.draw_words(f"c{numbers[url] % 6}", 30))
+
+        fleet.sites.all[HOST].serve = serve
+
+        run_job(fleet, 24)
+
+        assert (fleet.completed, list_gaps(fleet)) == (24, [])
+
+
+@pytest.mark.parametrize("stopped", [1, 3])
+def test_stopping_workers_deliver_their_held_pages(tmp_path, stopped):
+    with open_swarm(tmp_path) as fleet:
+        fleet.sites.all[HOST].serve = serve_article
+        fleet.submit([HOST] * 100)
+        fleet.run(15.0)
+        workers = list(fleet.workers.values())[:stopped]
+        held = {task: worker.ref for worker in workers for task in worker.state.list_held_results(worker.now)}
+
+        for worker in workers:
+            worker.leave(returns=False)
+        fleet.run(DEFAULT_GRACE_S)
+
+        completed = {task for (task,) in fleet.world.rows("SELECT id FROM tasks WHERE status = 'completed'")}
+        assert len(held) >= 4 * stopped
+        assert {task: fleet.recorder.tasks[task].assignees[-1] for task in completed & held.keys()} == held
+
+
+def test_stopping_worker_does_not_wait_for_pages_that_have_lost(tmp_path):
+    with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
+        alice, *_ = fleet.workers.values()
+        serve_with_fault(fleet, [alice], PORTAL)
+        run_job(fleet, 30)
+        assert alice.state.list_held_results(alice.now)
+
+        alice.leave(returns=False)
+        fleet.run(1.0)
+
+        assert not alice.state.list_held_results(alice.now)
 
 
 def test_trusted_worker_decides(tmp_path):

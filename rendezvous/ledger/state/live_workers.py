@@ -20,8 +20,8 @@ from rendezvous.ledger.policy.versions import WORKER
 
 #: A worker is live for three 10-second heartbeat intervals after its last poll.
 LIVE_S: Final = 30.0
-#: A stopping worker that waits for tasks polls several times within this time.
-_WAITING_S: Final = 5.0
+#: A stalled worker that claims the tasks of its held results polls several times within this time.
+_FINISHING_S: Final = 5.0
 #: The maximum number of version combinations counted between two sweeps.
 MAX_TALLIES: Final = 1_000
 #: Forgetting a proven worker costs only the confirmation of an exception.
@@ -58,6 +58,7 @@ class LiveWorkers:
         #: The cache expiry time and the lease duration, by task kind.
         self.leases_s: Final[dict[str, tuple[float, float]]] = {}
         self._last_polls: dict[WorkerRef, tuple[WorkerFacts, float]] = {}
+        self._finishing: dict[WorkerRef, float] = {}
         #: The fraction of recent tasks that were slow, for hosts that had any (``slow_hosts``).
         self.slow_shares: Final[dict[int, float]] = {}
         #: The fences of each worker's long-running leases at its last poll.
@@ -122,10 +123,13 @@ class LiveWorkers:
             return False
         return worker not in self._last_polls or now - self._last_polls[worker][1] > LIVE_S
 
-    def is_finishing(self, worker: WorkerRef, *, now: float) -> bool:
-        """Return whether a worker takes no new tasks, but may still claim those whose results it holds."""
-        facts, at = self._last_polls.get(worker, (WorkerFacts(), now))
-        return facts.is_stalled and now - at <= _WAITING_S
+    def record_finishing(self, worker: WorkerRef, *, now: float) -> None:
+        self._finishing[worker] = now
+
+    def list_finishing(self, *, now: float) -> list[WorkerRef]:
+        """Return the workers that take no new tasks, but still claim those whose results they hold."""
+        self._finishing = {ref: at for ref, at in self._finishing.items() if 0 <= now - at <= _FINISHING_S}
+        return list(self._finishing)
 
     def eligible(self, requirements: Requirements, *, now: float) -> list[WorkerRef]:
         """Return the live workers that meet the requirements."""

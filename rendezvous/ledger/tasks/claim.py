@@ -32,7 +32,7 @@ from rendezvous.ledger.tasks.report import PollState
 from rendezvous.ledger.tasks.scheduler import HELD_COUNTS, ReadyTasks
 from rendezvous.ledger.tasks.worker_shares import is_divided
 from swarm.content.calls import CODE_KIND, LOCAL_KIND, is_call
-from swarm.model import Actor, Refusal, Status, TaskId, Transition, Via
+from swarm.model import TERMINAL, Actor, Refusal, Status, TaskId, Transition, Via
 from swarm.protocol.poll import HostTerms
 from swarm.wire import TaskBody
 from swarm.wire.workers import Stall
@@ -79,6 +79,7 @@ def _pick_tasks(tx: Transaction, claimants: Sequence[PollState]) -> list[_Pick]:
     ready = ReadyTasks(tx, claimants, wanted=wanted, reserved=len(reserved))
     tasks = tx.tasks_by_id([*reserved, *(task for poll in claimants for task in poll.op.offers)])
     reserved -= _replace_contested_offers(ready, claimants, tasks)
+    _record_finishing(tx, claimants, tasks)
     # Claimed offers go first, so that a worker that would accept any task cannot take one offered to another worker.
     offered = [_claim_offers(tx, ready, poll, tasks, _free_capacity(poll)) for poll in claimants]
     picks = [_Pick(poll, seq, Via.OFFER) for poll, seqs in zip(claimants, offered, strict=True) for seq in seqs]
@@ -93,6 +94,14 @@ def _pick_tasks(tx: Transaction, claimants: Sequence[PollState]) -> list[_Pick]:
             picks.append(_Pick(poll, best, Via.WANT))
     ready.release_tokens()
     return picks
+
+
+def _record_finishing(tx: Transaction, polls: Sequence[PollState], tasks: Mapping[TaskId, TaskRow]) -> None:
+    """Note the stalled workers that claim the tasks of their held results, and tell them which have ended."""
+    for poll in polls:
+        if poll.op.facts.is_stalled and poll.op.offers:
+            tx.fleet.record_finishing(poll.worker.ref, now=tx.now)
+            poll.cancelled += [task for task in poll.op.offers if task not in tasks or tasks[task].status in TERMINAL]
 
 
 def _replace_contested_offers(

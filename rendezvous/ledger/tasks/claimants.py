@@ -308,7 +308,7 @@ class Claimants:
         if requirements.preferred is not None:
             preferred = tx.worker_by_number(requirements.preferred).ref
             is_able = any(iter_other_workers(tx, requirements, number, tried=(), among=[preferred]))
-            return is_able or tx.fleet.is_finishing(preferred, now=tx.now)
+            return is_able or preferred in tx.fleet.list_finishing(now=tx.now)
         return any(iter_other_workers(tx, requirements, number, tried=requirements.passed_over))
 
     def _has_cleaner_worker(self, poll: PollState, requirements: Requirements, host: HostState) -> bool:

@@ -79,6 +79,7 @@ async def drain_on_stop(
             while _list_calls(machine):
                 await wake.wait()
         nursery.cancel_scope.cancel()
+    machine.held_results.clear()
     if not machine.settled:
         apply(machine.leases.release_all(clock()))
         with trio.move_on_after(RELEASE_TIMEOUT_S):

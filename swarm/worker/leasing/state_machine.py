@@ -51,7 +51,7 @@ from swarm.worker.leasing.timer import HEARTBEAT_S, PollTimer
 
 #: With this many reports queued, surplus grants are left to expire instead of being released.
 MAX_QUEUED_REPORTS: Final = 2 * MAX_SLOTS
-#: A draining worker claims the tasks of its held results this often.
+#: A worker that takes no new tasks claims the tasks of its held results this often.
 RECLAIM_INTERVAL_S: Final = 0.5
 
 
@@ -104,7 +104,7 @@ class StateMachine:
         self._charges: Counter[int] = Counter()
         self._stats_at = -math.inf
         #: The tasks whose results the root is comparing, with the time by which it will grant them again.
-        self._held_results: Final[FIFOCache[TaskId, float]] = FIFOCache(MAX_HELD)
+        self.held_results: Final[FIFOCache[TaskId, float]] = FIFOCache(MAX_HELD)
 
     @property
     def settled(self) -> bool:
@@ -115,7 +115,7 @@ class StateMachine:
 
     def list_held_results(self, now: float) -> tuple[TaskId, ...]:
         """Return the tasks whose results earn nothing unless the worker stays until it is granted them again."""
-        return tuple(task for task, due_at in self._held_results.items() if now < due_at)
+        return tuple(task for task, due_at in self.held_results.items() if now < due_at)
 
     # Events
 
@@ -160,6 +160,8 @@ class StateMachine:
         """Stop cancelled tasks. Reports that are already queued are still sent."""
         cancelled = set(tasks)
         self.offers.close(cancelled)
+        for task in cancelled:
+            self.held_results.pop(task, None)
         return [
             self.leases.stop(lease, StopReason.CANCELLED)
             for lease in list(self.leases)
@@ -218,7 +220,7 @@ class StateMachine:
         ending = len(reported & self.leases.by_fence.keys())
         wanted, free = self.claims.count_wanted(now, ending), self.claims.count_advertised(now, ending)
         offers, want = self.claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self._want_limit)
-        if self.throttle.draining:
+        if self.throttle.local_reason(now) is not None:
             offers = self.list_held_results(now)[:MAX_SLOTS]
             free = len(offers)
         are_stats_due = self.throttle.draining or now - self._stats_at >= HEARTBEAT_S
@@ -300,8 +302,8 @@ class StateMachine:
         )
         for outcome in response.outcomes:
             if outcome.error is not None and outcome.error.code == RefusalCode.RESULT_HELD:
-                self._held_results[outcome.task] = now + (outcome.error.retry_after_s or 0.0)
-        if self.throttle.draining and self.list_held_results(now):
+                self.held_results[outcome.task] = now + (outcome.error.retry_after_s or 0.0)
+        if self.throttle.local_reason(now) is not None and self.list_held_results(now):
             self.timer.poll_at(now + RECLAIM_INTERVAL_S)
         self.leases.apply_renewals(response.renewed, sent_at=poll.sent_at)
         for fence in (*response.lost, *self.leases.list_unrenewed(poll.request.held, response.renewed)):
@@ -356,7 +358,7 @@ class StateMachine:
                 capacity = self.claims.count_capacity(now, requested_at=since)
             self.offers.close((task,))
             lease = Lease(task=task, fence=grant.fence, acknowledged_at=since, lease_s=grant.lease_s, granted_at=now)
-            has_result = now < self._held_results.pop(task, now)
+            has_result = now < self.held_results.pop(task, now)
             if self._may_start(grant, lease, now, has_room=has_result or capacity > 0):
                 lease.host = None if grant.host is None else grant.host.name
                 lease.function = name_function(grant.task.kind, grant.task.spec)

@@ -38,6 +38,7 @@ from swarm.content.manifest import Look
 from swarm.model import (
     NETWORK_REASONS,
     PURPOSE_KINDS,
+    TERMINAL,
     Actor,
     Cid,
     Reason,
@@ -81,9 +82,7 @@ _FAILED: Final = Sql("""
     SELECT seq FROM tasks WHERE job = :job AND status IN ('failed', 'waiting') AND reason IN (:reason, 'blocked')
     AND seq > :after ORDER BY seq LIMIT 500
 """)
-_UNFINISHED: Final = Sql("""
-    SELECT coalesce(sum(tasks), 0) FROM job_counts WHERE job = :job AND status IN ('pending', 'waiting', 'active')
-""")
+_COUNTS: Final = Sql("SELECT status, tasks FROM job_counts WHERE job = :job")
 
 
 @attrs.define(eq=False)
@@ -178,7 +177,7 @@ def review_failure(tx: Transaction, poll: PollState, row: TaskRow, item: FailedI
 
 def _route_failure(tx: Transaction, poll: PollState, row: TaskRow, item: FailedItem, reason: str | None) -> bool:
     job, fetches, failure = _record(tx, poll, row, reason or _BINDING)
-    job.comparison.unfinished = _count_unfinished(tx, row.job)
+    job.comparison.size, job.comparison.unfinished = _count_tasks(tx, row.job)
     if reason is None and all(fetch.rank != PAGE for fetch in fetches):
         return False
     worker, is_held = job.comparison.route(row.seq, fetches, failure.worker)
@@ -201,16 +200,19 @@ def _read_reason(row: TaskRow, item: FailedItem) -> str | None:
 
 def move_tasks(tx: Transaction) -> None:
     """Start the checks and repairs that are due, and return the held pages that are settled."""
+    finishing = {worker.n for worker in tx.workers(tx.fleet.list_finishing(now=tx.now))}
     job: _Job
     for number, job in list(tx.fleet.job_states.items()):
         comparison = job.comparison
+        comparison.finishing = finishing
         # Without a report, the job may have ended.
         may_repair = job.has_reports and any(kind.is_refuted for kind in comparison.failures.values())
         job.has_reports = False
         if not (comparison.held or may_repair):
             continue
         del tx.fleet.job_states[number]  # after an error, the plans no longer match the ledger
-        is_idle = _count_unfinished(tx, number) <= sum(len(kind.tasks) for kind in comparison.held)
+        _, unfinished = _count_tasks(tx, number)
+        is_idle = unfinished <= sum(len(kind.tasks) for kind in comparison.held)
         moves = dict(comparison.plan(now=tx.now, is_idle=is_idle))
         for row in tx.tasks(sorted(moves)):
             if row.status is Status.WAITING:
@@ -286,11 +288,10 @@ def _store(tx: Transaction, row: TaskRow, worker: int, outcome: Look | str, resu
 def _sample_workers(tx: Transaction, job: _Job, row: TaskRow) -> None:
     priced = attrs.evolve(row.requirements, pays_below_wei=int(row.reward_wei) + 1)
     iter_workers = partial(iter_other_workers, tx, priced, row.host, tried=job.absent)
-    parties = {tx.worker_by_number(loss.worker).ref: loss.worker for loss in row.failures()}
+    parties = [tx.worker_by_number(loss.worker).ref for loss in row.failures()]
     workers = tx.workers([*islice(iter_workers(), MAX_WORKERS), *iter_workers(among=parties)])
     job.comparison.workers = {worker.n for worker in workers}
     job.comparison.trusted = {worker.n for worker in workers if worker.ref.address in tx.rule_cache.trusted}
-    job.comparison.finishing = {n for ref, n in parties.items() if tx.fleet.is_finishing(ref, now=tx.now)}
     job.sampled_at = tx.now
 
 
@@ -303,8 +304,11 @@ def _decode(outcome: str) -> Look | str:
     return msgspec.json.decode(outcome, type=Look) if outcome.startswith("{") else outcome
 
 
-def _count_unfinished(tx: Transaction, job: int) -> int:
-    return int(tx.db.rows(_UNFINISHED, job=job)[0][0]) + tx.unfinished_delta(job)
+def _count_tasks(tx: Transaction, job: int) -> tuple[int, int]:
+    """Return the numbers of all of a job's tasks and of its unfinished ones."""
+    counts = tx.db.rows(_COUNTS, job=job)
+    unfinished = sum(tasks for status, tasks in counts if status not in TERMINAL)
+    return sum(tasks for _, tasks in counts), unfinished + tx.unfinished_delta(job)
 
 
 def _read_body(tx: Transaction, task: int) -> dict[str, Any]:

@@ -60,7 +60,8 @@ class Comparison:
         workers: a sample of the workers that can fetch the job's pages.
         trusted: those of them that the operator trusts.
         finishing: the workers that are stopping, and can only deliver the pages that they have.
-        unfinished: the number of the job's unfinished tasks.
+        size: the number of the job's tasks.
+        unfinished: the number of those that are unfinished.
         held: the kinds that have held tasks.
         failures: the kinds of failures, by reason.
         repairs: the refuted reasons whose failed tasks must be tried again, each with the last task that has been.
@@ -70,6 +71,7 @@ class Comparison:
         self.workers: Set[int] = frozenset()
         self.trusted: Set[int] = frozenset()
         self.finishing: Set[int] = frozenset()
+        self.size = 0
         self.unfinished = 0
         self.held: dict[Kind, None] = {}
         self.repairs: dict[str, int] = {}
@@ -174,7 +176,7 @@ class Comparison:
         is_uneven = self.measure_rate(kind, failure.worker) > self.measure_rate(kind, checker)
         is_ending = self.unfinished <= LAST_TASKS
         is_first = len(fetches) == 1
-        is_small = self._total - self._checks + self.unfinished <= LAST_TASKS
+        is_small = self.size <= LAST_TASKS
         is_promising = (is_uneven or is_first) if is_ending else (is_uneven and is_first)
         if (is_first and is_small) or (is_promising and self._can_afford_check(with_reserve=is_ending)):
             return self._count_check(kind, checker)
@@ -199,10 +201,19 @@ class Comparison:
             if task in self._disputes:
                 self._decide(task, is_final=True)
             return None
-        for other in fetches:  # if a worker that gets pages has failed, this may be a notice for a dead link
-            if other.rank == FAILURE and self._pages[other.worker]:
+        for other in fetches:
+            if other.rank == FAILURE and self._may_be_dead(doubtful, other):
                 self._disputes.setdefault(task, (doubtful, other))
         return doubtful.kind
+
+    def _may_be_dead(self, page: Fetch, failure: Fetch) -> bool:
+        """Return whether a page may be a notice for a dead link.
+
+        A failure counts if its worker usually gets pages. Against "Access denied", a 404 counts if it ever gets them.
+        """
+        if 2 * page.look.size < SHORT_WORDS and not is_retryable(failure.reason):
+            return self._pages[failure.worker] > 0
+        return self.measure_rate(failure.kind, failure.worker) < 0.5
 
     def choose_repairer(self, best: Fetch, fetches: list[Fetch]) -> int | None:
         """Choose the worker that should try a task, if its best fetch is of a refuted kind."""
@@ -219,7 +230,7 @@ class Comparison:
         if kind.is_refuted or kind.is_undecided or kind.look.is_certain or self._is_common(kind):
             return False
         is_new = kind.since < FIRST_PAGES and self._total < kind.since + FIRST_PAGES // 2
-        is_new = is_new and not kind.checks and kind.workers.isdisjoint(self.trusted)
+        is_new = is_new and not kind.checks and kind.workers.isdisjoint(self.trusted | self.finishing)
         return self._is_suspect(kind) or (is_new and self._can_afford_check(with_reserve=True))
 
     def _is_suspect(self, kind: Kind) -> bool:
@@ -330,13 +341,8 @@ class Comparison:
             return None
         self._checked = None
         for kind in sorted(self.held, key=lambda kind: kind.look.size):
-            is_due = self._total - kind.since > 2 * len(self.workers) and self._is_suspect(kind)
-            is_leaving = not kind.workers <= self.workers  # a worker that is stopping waits for a few seconds
-            if (
-                (is_idle or is_due or is_leaving)
-                and self._is_doubtful(kind)
-                and (check := next(self._iter_checks(kind), None))
-            ):
+            is_due = is_idle or (self._total - kind.since > 2 * len(self.workers) and self._is_suspect(kind))
+            if is_due and self._is_doubtful(kind) and (check := next(self._iter_checks(kind), None)):
                 task, worker = check
                 del kind.tasks[task]
                 self._checked = kind
