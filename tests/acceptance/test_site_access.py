@@ -48,14 +48,15 @@ def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scen
     root = scene.root(*options, "--host-rate", "0")
     workers = [worker.process for worker in scene.workers(root, *options, names=("alice", "bob"), link=root.url)]
 
-    def crawl(request: dict[str, Any]) -> list[str | None]:
+    def crawl(request: dict[str, Any]) -> set[tuple[str, str | None]]:
+        """Return each page with its cookie. A worker may repeat a page to check the other."""
         with open_site({"/": reply(links, headers={"Set-Cookie": "session=s3cret"}), **items}, tls=tls) as site:
             start = [f"{site.url}/"]
             job = root.api.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
             root.api.wait_done(job["job"], guard=workers)
-        return [received.headers.get("cookie") for received in site.requests if received.target in items]
+        return {(seen.target, seen.headers.get("cookie")) for seen in site.requests if seen.target in items}
 
-    assert crawl({}) == ["session=s3cret"] * 20
-    assert crawl({"cookies": {"session": "old"}}) == ["session=s3cret"] * 20
-    assert set(crawl({"cookies": {"session": "old"}, "cookie_jar": False})) == {"session=old"}
+    assert crawl({}) == {(path, "session=s3cret") for path in items}
+    assert crawl({"cookies": {"session": "old"}}) == {(path, "session=s3cret") for path in items}
+    assert crawl({"cookies": {"session": "old"}, "cookie_jar": False}) == {(path, "session=old") for path in items}
     assert not [path for path in scene.directory.rglob("*") if path.is_file() and b"s3cret" in path.read_bytes()]
