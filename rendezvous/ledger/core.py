@@ -188,6 +188,7 @@ class LedgerCore:
             counters = self.timekeeper.synchronise(self._connection, counters, on_step=self._fleet.shift)
             now = self.timekeeper.clock()
         if self._fleet.reconnect_by is None:
+            self._fleet.resumed_at = now
             self._fleet.reconnect_by = now + REARM_S
         tx = Transaction(
             self._connection,

@@ -163,5 +163,6 @@ def rearm(tx: Transaction) -> int:
     restart_call_leases(tx)
     tx.clear_task_cache()
     was_restored = tx.now - tx.counter(TERM) < RESTORED_S
+    tx.fleet.resumed_at = tx.now
     tx.fleet.reconnect_by = tx.now + (RESTORED_REARM_S if was_restored else REARM_S)
     return tx.db.run(REARM, until=tx.fleet.reconnect_by)

@@ -50,7 +50,8 @@ class LiveWorkers:
         self.proven: Final[LRUCache[tuple[int | None, str | None, WorkerRef], bool]] = LRUCache(_MAX_PROVEN)
         #: What the judges remember of recent jobs, by their numbers.
         self.job_states: Final[LRUCache[int, Any]] = LRUCache(_MAX_JOBS)
-        #: The time by which workers should have reconnected after this root's start or last stall.
+        #: The time of this root's start or the end of its last stall, and that by which workers should be back.
+        self.resumed_at = 0.0
         self.reconnect_by: float | None = None
         #: [done, failed] counts by (kind, worker release, executor version). Sweeps save them, so counts since the last
         #: sweep are lost on exit.
@@ -91,6 +92,7 @@ class LiveWorkers:
         """Adjust to a jump of ledger time."""
         self._last_polls = {ref: (facts, at + by_s) for ref, (facts, at) in self._last_polls.items()}
         if self.reconnect_by is not None:
+            self.resumed_at += by_s
             self.reconnect_by += by_s
         self.leases_s.clear()
         self.other_work = None

@@ -10,7 +10,6 @@ from rendezvous.ledger.models.rows import TaskRow
 from rendezvous.ledger.policy.egress import check_egress
 from rendezvous.ledger.policy.eligibility import Requirements
 from rendezvous.ledger.policy.hours import check_hours
-from rendezvous.ledger.policy.leases import REARM_S
 from rendezvous.ledger.policy.versions import check_approved
 from rendezvous.ledger.state.live_workers import declines
 from rendezvous.ledger.state.transaction import Transaction
@@ -21,8 +20,7 @@ RECONNECT_S: Final = 10.0
 
 def awaits_workers(tx: Transaction, row: TaskRow) -> bool:
     """Return whether the root has just restarted during a task's job, and only one of its workers is back."""
-    started_at = (tx.fleet.reconnect_by or 0.0) - REARM_S
-    is_recent = max(row.created_at, tx.now - RECONNECT_S) < started_at
+    is_recent = max(row.created_at, tx.now - RECONNECT_S) < tx.fleet.resumed_at
     return is_recent and tx.fleet.size == 1 and tx.counter("worker") > 1
 
 

@@ -16,7 +16,7 @@ from rendezvous.apps.crawler.ledger.frontier.deduplication import key_of
 from rendezvous.ledger.backup import back_up, restore
 from rendezvous.ledger.models.admin_ops import Enrol, PutInvite, SetAllowance
 from rendezvous.ledger.models.base import WorkerRef
-from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, SaveWorkerStatus, SeenWorker
+from rendezvous.ledger.models.ops import DoneItem, Follow, LeaseRef, Rearm, SaveWorkerStatus, SeenWorker
 from rendezvous.ledger.money.ops import AdoptVoucher, ChannelSeen, ClaimSender, IntentKind, SeeChannels
 from rendezvous.ledger.money.reader import MoneyReader
 from rendezvous.ledger.money.recovery.escrow import Funding
@@ -26,8 +26,10 @@ from rendezvous.ledger.policy.recovery import MAX_GRACE_S, MIN_GRACE_S
 from rendezvous.ledger.recovery import RESERVING_S, AdvanceRecovery, SubmitStatement
 from rendezvous.ledger.settings import LedgerSettings
 from rendezvous.ledger.suspension import ConfirmAccess
+from rendezvous.ledger.tasks.other_workers import RECONNECT_S
 from rendezvous.ledger.tasks.reservations import ABSENT_S, RESERVED_S
 from rendezvous.ledger.trust import PutTrustedInvite
+from swarm.content.manifest import Look
 from swarm.ipfs.cid import raw_cid
 from swarm.model import RefusalCode, Settle, Status
 from swarm.wire import LOGIN_LABEL, REQUESTS_LABEL, CrawlRules, Requires
@@ -127,6 +129,22 @@ def test_grace_period_starts_when_the_first_worker_returns(world: Restorable) ->
     assert world.claim(BOB) == []
     world.recover(1)  # Alice never returns
     assert [lease.task for lease in world.claim(BOB)] == [task]
+
+
+def test_pages_of_the_only_worker_that_has_returned_wait_for_a_few_seconds(world: Restorable) -> None:
+    world.submit_one()
+    world.back_up()
+    world.restore()
+    world.recover(0)
+    assert world.claim(BOB) == []  # which starts the grace period
+    world.recover()
+    world.apply(Rearm())
+    (lease,) = world.claim(BOB)
+    look = Look(words=(1,), size=1)
+
+    assert world.complete(BOB, lease, look=look).code is RefusalCode.RATE_LIMITED
+    world.now += RECONNECT_S
+    assert world.complete(BOB, lease, look=look) is Status.COMPLETED
 
 
 def test_restore_ends_the_expired_lease_of_a_paid_call(world: Restorable) -> None:
