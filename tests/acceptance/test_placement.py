@@ -19,7 +19,7 @@ from harness.scene import until
 from tests.seeds import list_seeds
 
 HERE = socket.gethostname()
-SEEDS = list_seeds(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")), in_ci=2)
+SEEDS = list_seeds(int(os.environ.get("SWARM_PLACEMENT_SEEDS", "4")))
 #: A kill can fall between a call's append and its record. The resumed run then repeats the append, and says so.
 REPEATED_APPEND = re.compile("for duplicate lines: results/log|results/log may get duplicates")
 MAX_INTERRUPTED_CALLS = 8
