@@ -485,6 +485,20 @@ def test_stopping_workers_deliver_their_held_pages(tmp_path, stopped):
         assert {task: fleet.recorder.tasks[task].assignees[-1] for task in completed & held.keys()} == held
 
 
+def test_others_keep_the_sites_pace_after_a_worker_has_delivered_and_left(tmp_path):
+    with open_swarm(tmp_path) as fleet:
+        fleet.sites.all[HOST].serve = serve_article
+        fleet.submit([HOST] * 100)
+        fleet.run(14.0)
+        alice, *_ = fleet.workers.values()
+        requests = count_requests(fleet)
+
+        alice.leave(returns=False)
+        fleet.run(6.0)
+
+        assert count_requests(fleet) >= requests + 4
+
+
 def test_stopping_worker_does_not_wait_for_pages_that_have_lost(tmp_path):
     with open_swarm(tmp_path, rate_per_s=8.0) as fleet:
         alice, *_ = fleet.workers.values()

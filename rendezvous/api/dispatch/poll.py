@@ -371,7 +371,8 @@ class PollHandler:
         """Record whether a worker has free slots after its poll, and whether it is waiting for tasks."""
         worker.set_free(poll.free - len(result.granted))
         worker.at_limit = result.at_limit
-        self._fleet.has_leftovers |= result.at_limit
+        # A held result returns its site's token, which a stalled worker does not use.
+        self._fleet.has_leftovers |= result.at_limit or (worker.facts.is_stalled and bool(result.ended))
         self._fleet.offers.release(grant.task.id for grant in result.granted)
         self._fleet.offers.close_claimed(worker, poll.offers)
         if result.granted:  # these may be the tasks of a pending wake-up, in which case it will not poll again

@@ -104,9 +104,10 @@ async def _count_down(
     for remaining_s in range(math.ceil(grace_s), 0, -1):
         leases = [lease for lease in machine.leases if counts_calls or not lease.is_call or lease.has_checkpoint]
         working = sum(lease.is_working and lease.stage is not Stage.SUSPENDED for lease in leases)
-        working += len(machine.list_held_results(clock()))
         if working:
             say(f"Finishing {number_of(working, 'task')}, {remaining_s} s left. {_HOW_TO_STOP}")
+        elif remaining_s < grace_s and (held := machine.list_held_results(clock())):  # most have ended by then
+            say(f"Waiting for the root to accept {number_of(len(held), 'page')}, {remaining_s} s left.")
         await trio.sleep(COUNTDOWN_INTERVAL_S)
 
 

@@ -218,11 +218,7 @@ class StateMachine:
             hello = self.handshake.build_hello(self.throttle.find_stall(now))
         reported = {report.entry.fence for report in reports}
         ending = len(reported & self.leases.by_fence.keys())
-        wanted, free = self.claims.count_wanted(now, ending), self.claims.count_advertised(now, ending)
-        offers, want = self.claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self._want_limit)
-        if self.throttle.local_reason(now) is not None:
-            offers = self.list_held_results(now)[:MAX_SLOTS]
-            free = len(offers)
+        offers, want, free = self._plan_claim(now, ending)
         are_stats_due = self.throttle.draining or now - self._stats_at >= HEARTBEAT_S
         return PollRequest(
             boot=self.handshake.boot,
@@ -250,6 +246,16 @@ class StateMachine:
             arrivals=self.network.get_new_arrivals() if are_stats_due else None,
             round_trip_s=self.network.get_round_trip_s(),
         )
+
+    def _plan_claim(self, now: float, ending: int) -> tuple[tuple[TaskId, ...], int, int]:
+        """Return the tasks to claim, the number of others to request, and the room for both."""
+        if self.throttle.local_reason(now) is not None:
+            held = self.list_held_results(now)[:MAX_SLOTS]
+            return held, 0, len(held)
+        wanted = self.claims.count_wanted(now, ending)
+        free = self.claims.count_advertised(now, ending)
+        offers, want = self.claims.split_claim(self.offers, now, wanted=wanted, free=free, want_limit=self._want_limit)
+        return offers, want, free
 
     # Responses
 
@@ -300,11 +306,7 @@ class StateMachine:
         effects = list(
             self.leases.apply_verdicts(self.leases.reports.apply_outcomes(poll.reports, response.outcomes, now))
         )
-        for outcome in response.outcomes:
-            if outcome.error is not None and outcome.error.code == RefusalCode.RESULT_HELD:
-                self.held_results[outcome.task] = now + (outcome.error.retry_after_s or 0.0)
-        if self.throttle.local_reason(now) is not None and self.list_held_results(now):
-            self.timer.poll_at(now + RECLAIM_INTERVAL_S)
+        self._track_held_results(response, now)
         self.leases.apply_renewals(response.renewed, sent_at=poll.sent_at)
         for fence in (*response.lost, *self.leases.list_unrenewed(poll.request.held, response.renewed)):
             if fence in self.leases.by_fence:
@@ -326,6 +328,13 @@ class StateMachine:
             self.polls.is_wanted = True
             self.network.forget_root()
         return effects
+
+    def _track_held_results(self, response: PollResponse, now: float) -> None:
+        for outcome in response.outcomes:
+            if outcome.error is not None and outcome.error.code == RefusalCode.RESULT_HELD:
+                self.held_results[outcome.task] = now + (outcome.error.retry_after_s or 0.0)
+        if self.throttle.local_reason(now) is not None and self.list_held_results(now):
+            self.timer.poll_at(now + RECLAIM_INTERVAL_S)
 
     def assigned(self, push: GrantPush, now: float) -> list[Effect]:
         """Accept grants that the root has pushed.

@@ -174,13 +174,16 @@ class Comparison:
         if is_new and 2 * self._checks <= self._total + 1:  # a single URL does not go round a large swarm
             return self._count_check(kind, checker)
         is_uneven = self.measure_rate(kind, failure.worker) > self.measure_rate(kind, checker)
-        is_ending = self.unfinished <= LAST_TASKS
-        is_first = len(fetches) == 1
-        is_small = self.size <= LAST_TASKS
-        is_promising = (is_uneven or is_first) if is_ending else (is_uneven and is_first)
-        if (is_first and is_small) or (is_promising and self._can_afford_check(with_reserve=is_ending)):
+        if self._is_worth_checking(is_first=len(fetches) == 1, is_uneven=is_uneven):
             return self._count_check(kind, checker)
         return None
+
+    def _is_worth_checking(self, *, is_first: bool, is_uneven: bool) -> bool:
+        if is_first and self.size <= LAST_TASKS:
+            return True
+        if self.unfinished <= LAST_TASKS:
+            return (is_first or is_uneven) and self._can_afford_check(with_reserve=True)
+        return is_first and is_uneven and self._can_afford_check(with_reserve=False)
 
     def _count_check(self, kind: Kind, worker: int) -> int:
         kind.checks[worker] += 1
