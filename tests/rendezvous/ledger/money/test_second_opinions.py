@@ -9,6 +9,7 @@ import pytest
 
 from harness.ledger import ALICE, BOB, CAROL, World, check_consistency, new_task
 from harness.simulation.filters import look_at
+from rendezvous.apps.crawler.policy.comparison import LAST_TASKS
 from rendezvous.ledger.models.ops import UNFOLLOWED, Sweep
 from rendezvous.ledger.policy.eligibility import WorkerFacts
 from rendezvous.ledger.settings import LedgerSettings
@@ -39,6 +40,13 @@ def world(database: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[World]:
 def submit(world: World, settle: Settle, pages: int, *, rewards: int) -> list[str]:
     tasks = [new_task(kind="scrape", reward_wei=REWARD) for _ in range(pages)]
     return world.submit(*tasks, settle=settle, budget_wei=rewards * REWARD)
+
+
+def submit_large(world: World, settle: Settle, pages: int) -> None:
+    """Submit the rest of a job that is too large for all of its failures to be checked."""
+    task, *_ = submit(world, settle, pages, rewards=pages)
+    others = [new_task(kind="scrape") for _ in range(LAST_TASKS)]
+    world.cancel(*world.submit(*others, job=world.task(task).job, job_named=True))
 
 
 def fetch_rest(world: World) -> None:
@@ -87,7 +95,7 @@ def test_page_is_not_lost_to_the_failure_of_its_check(world: World, settle: Sett
 
 
 def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settle) -> None:
-    submit(world, settle, 6, rewards=6)
+    submit_large(world, settle, 6)
     statuses = [world.fail(ALICE, lease, "http_4xx") for lease in world.claim(ALICE, 6)]
     assert set(statuses) == {Status.PENDING, Status.FAILED}
 
@@ -97,7 +105,7 @@ def test_refuted_failures_are_replayed_and_paid_once(world: World, settle: Settl
 
 
 def test_failures_from_before_a_restart_are_repaired(world: World, settle: Settle) -> None:
-    submit(world, settle, 9, rewards=9)
+    submit_large(world, settle, 9)
     for lease in world.claim(ALICE, 3):
         world.fail(ALICE, lease, "http_4xx")
     world.close()
@@ -173,7 +181,7 @@ def test_start_page_whose_links_were_withheld_is_not_completed_by_a_spot_check(w
 
 
 def test_replay_does_not_exceed_the_budget(world: World, settle: Settle) -> None:
-    submit(world, settle, 9, rewards=9)
+    submit_large(world, settle, 9)
     leases = world.claim(ALICE, 9)
     failed = next(lease.task for lease in leases if world.fail(ALICE, lease, "http_4xx") is Status.FAILED)
     world.submit(new_task(kind="scrape", reward_wei=REWARD), job=world.task(failed).job, job_named=True)
