@@ -243,7 +243,10 @@ SAMPLES = {
     "value": ("return {'n': number, 'mode': os.getpgrp() == GROUP, 'noise': random.random()}", "the result['mode'] is"),
     "file": ("path.write_text(f'id\\n{os.getpgrp() == GROUP}')", ", line 2 is here: 'True' on a worker: 'False'"),
     "changed argument": ("seen.append(1); return [len(seen), os.getpgrp() == GROUP]", "the result[1] is"),
-    "output": ("os.getpgrp() == GROUP and path.write_text('id')", "on a worker: not written"),
+    "output": (
+        "path.with_name(f'.{number}').write_text('x'); os.getpgrp() == GROUP and path.write_text('id')",
+        "on a worker: not written",
+    ),
     "harmless": ("path.exists() or path.touch() or (new := 1); return new, os.getpid(), HOST(), time.time()", None),
 }
 

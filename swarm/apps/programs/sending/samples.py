@@ -78,6 +78,8 @@ class Sample:
         self._process_ids: Final = set(_list_process_ids())
         self._here: Final[Future[Run]] = Future()
         self._written: Final[set[str]] = set()
+        #: The own lane's other written files, such as a log. They do not count on a worker either.
+        self._ignored: Final[set[str]] = set()
         self._copies: Final[list[_Copy]] = []
 
     def send(self) -> None:
@@ -94,7 +96,9 @@ class Sample:
         try:
             self._process_ids.update(_list_process_ids())
             if isinstance(outcome, Outcome):
-                self._written.update(filter(self._is_output, map(os.fsdecode, outcome.written)))
+                paths = set(map(os.fsdecode, outcome.written))
+                self._written.update(filter(self._is_output, paths))
+                self._ignored.update(paths - self._written)
                 here = Run(outline_value(outcome.finished[0]()[1]), (outcome.took_s or 0) / outcome.count)
             elif self._group_size == 1 and not isinstance(outcome, BrokenExecutor | CancelledError):
                 here = Run(Container({}, f"it raises {type(outcome).__name__}", is_record=True), 0.0)
@@ -159,7 +163,7 @@ class Sample:
 
     def _find_missing_output(self) -> Difference | None:
         """Find a file that only one side has written. Names may be random, so the numbers of files decide."""
-        paths = [copy.paths for copy in self._copies]
+        paths = [copy.paths - self._ignored for copy in self._copies]
         if max(map(len, paths)) < len(self._written) // self._group_size:
             path = min(self._written - paths[0])
             return Difference(_OUTPUT, show_path(path), _MISSING)
