@@ -467,6 +467,20 @@ def test_worker_that_fails_after_two_pages_leaves_no_gap(tmp_path, reason):
         assert (fleet.completed, list_gaps(fleet)) == (24, [])
 
 
+@pytest.mark.parametrize("reason", ["too_large", "http_4xx"])
+def test_worker_that_gets_only_the_start_page_leaves_no_gap_among_short_pages(tmp_path, reason):
+    with open_swarm(tmp_path, workers=2, rate_per_s=8.0) as fleet:
+        alice, _ = fleet.workers.values()
+        outcomes = iter([serve_article(alice.name, f"https://{HOST}/")])
+        fleet.sites.all[HOST].serve = lambda name, url: (
+            next(outcomes, reason) if name == alice.name else serve_product(url)
+        )
+
+        run_job(fleet, 30)
+
+        assert (fleet.completed, list_gaps(fleet)) == (30, [])
+
+
 @pytest.mark.parametrize("stopped", [1, 3])
 def test_stopping_workers_deliver_their_held_pages(tmp_path, stopped):
     with open_swarm(tmp_path) as fleet:

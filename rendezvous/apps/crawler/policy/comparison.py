@@ -28,7 +28,7 @@ from rendezvous.apps.crawler.policy.kinds import (
     outweighs,
 )
 from swarm.content.manifest import Look
-from swarm.model import is_retryable
+from swarm.model import Reason, is_retryable
 
 #: Checks may add this share to a job's requests, and a reserve that grows with the swarm.
 CHECK_SHARE: Final = 0.025
@@ -212,10 +212,11 @@ class Comparison:
     def _may_be_dead(self, page: Fetch, failure: Fetch) -> bool:
         """Return whether a page may be a notice for a dead link.
 
-        A failure counts if its worker usually gets pages. Against "Access denied", a 404 counts if it ever gets them.
+        A failure counts if its worker usually gets pages. Against "Access denied", a 404 counts if its worker has got
+        more than the start page.
         """
-        if 2 * page.look.size < SHORT_WORDS and not is_retryable(failure.reason):
-            return self._pages[failure.worker] > 0
+        if 2 * page.look.size < SHORT_WORDS and failure.reason == Reason.HTTP_4XX and self._pages[failure.worker] > 1:
+            return True
         return self.measure_rate(failure.kind, failure.worker) < 0.5
 
     def choose_repairer(self, best: Fetch, fetches: list[Fetch]) -> int | None:
