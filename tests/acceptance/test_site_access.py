@@ -8,6 +8,7 @@ import pytest
 
 from harness.scene import Scene
 from harness.sites import ReceivedRequest, certificate, open_site, redirect, reply
+from rendezvous.apps.crawler.policy.comparison import RESERVE_PER_WORKER
 
 pytestmark = pytest.mark.slow
 
@@ -54,7 +55,9 @@ def test_workers_share_a_rotated_session_cookie_on_a_site_with_a_private_ca(scen
             start = [f"{site.url}/"]
             job = root.api.submit([{"kind": "crawl-page", "urls": start}], crawl={"start": start}, request=request)
             root.api.wait_done(job["job"], guard=workers)
-        return {(seen.target, seen.headers.get("cookie")) for seen in site.requests if seen.target in items}
+        sent = [(seen.target, seen.headers.get("cookie")) for seen in site.requests if seen.target in items]
+        assert sum(cookie == "session=s3cret" for _, cookie in sent) <= len(items) + len(workers) * RESERVE_PER_WORKER
+        return set(sent)
 
     assert crawl({}) == {(path, "session=s3cret") for path in items}
     assert crawl({"cookies": {"session": "old"}}) == {(path, "session=s3cret") for path in items}
